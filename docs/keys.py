@@ -1,4 +1,4 @@
-"""Updates the table of keys in docs/monitor.md: `make keys`."""
+"""Updates the table of keys in docs/monitor.md: `make reference`."""
 
 import re
 from pathlib import Path

@@ -21,17 +21,17 @@ from hypothesis.internal.conjecture import providers
 
 from dura import DurableEngine
 from dura.app.definitions.step_options import retry_delay
-from support.clocks import ManualClock
-from support.counts import Count, Counts, counter
-from support.cpu_time import CpuTime
-from support.distribution import Scheduler
-from support.hanging import Hanging
-from support.open_files import OpenFiles
-from support.searching import SOAK, SOAK_SEED
-from support.sqlite_limits import use_default_limits
-from support.stores import Address, NewStore, rows
-from support.suites import SERVER_CI, SUITES, belongs, covering, one_in
-lazy from postgres.server import LocalServer
+from support.processes.open_files import OpenFiles
+from support.processes.sqlite_limits import use_default_limits
+from support.runner.cpu_time import CpuTime
+from support.runner.distribution import Scheduler
+from support.runner.hanging import Hanging
+from support.runner.searching import SOAK, SOAK_SEED
+from support.runner.suites import SERVER_CI, SUITES, belongs, covering, is_in, one_in
+from support.stores.clocks import ManualClock
+from support.stores.counts import Count, Counts, counter
+from support.stores.stores import Address, NewStore, rows
+lazy from support.postgres.server import LocalServer
 
 _EARLIER_THREADS = pytest.StashKey[list[threading.Thread]]()
 
@@ -77,7 +77,11 @@ def pytest_configure(config: pytest.Config) -> None:
     )
     # Their assertions are to say what they compared, as those in tests do, whoever imports them first.
     pytest.register_assert_rewrite(
-        "model", "tui.stored", "tui.story_viewer", "workers.forking_runs", "workers.takeover_cases"
+        "simulations.reference_model",
+        "tui.support.stored",
+        "tui.snapshots.story_viewer",
+        "workers.forks_and_libraries.forking_runs",
+        "workers.leases.takeover_cases",
     )
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's background job ignores Ctrl-C, and so would every program that a test starts.
@@ -110,7 +114,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--cpu-time"):
         config.pluginmanager.register(CpuTime(config))
     if library := config.getoption("--borrowed-loop"):
-        from support.borrowed_loops import BorrowedLoops
+        from support.runner.borrowed_loops import BorrowedLoops
 
         config.pluginmanager.register(BorrowedLoops(library))
     config.pluginmanager.register(Hanging(config))
@@ -125,21 +129,20 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """`tests/sqlite` is about files, and `tests/postgres` about servers. Integrations and examples name or list their files for servers."""
+    """`tests/db/sqlite` is about files, and `tests/db/postgres` about servers. Integrations and examples name or list their files for servers."""
     has_tests = collection_path.match("test_*.py")
     if has_tests and not all(belongs(collection_path, suite) for suite in config.getoption("--suite")):
         return True
-    of_integration = has_tests and collection_path.parent.name in ("contrib", "examples")
-    if of_integration and config.getoption("--postgres"):
-        name = f"{collection_path.parent.name}/{collection_path.name}"
-        return not ("postgres" in name or name in SERVER_CI) or None
-    other = "sqlite" if config.getoption("--postgres") else "postgres"
-    return collection_path == Path(__file__).with_name(other) or None
+    is_on_server = config.getoption("--postgres")
+    of_integration = is_in(collection_path, "contrib") or collection_path.parent.name == "examples"
+    if has_tests and of_integration and is_on_server:
+        return not ("postgres" in collection_path.name or is_in(collection_path, *SERVER_CI)) or None
+    return is_in(collection_path, "db/sqlite" if is_on_server else "db/postgres") or None
 
 
 def _runs_on_postgres(item: pytest.Item) -> bool:
     takes_a_store = "server" in getattr(item, "fixturenames", ()) and not item.get_closest_marker("sqlite")
-    return takes_a_store or item.path.parent.name == "postgres"
+    return takes_a_store or is_in(item.path, "db/postgres")
 
 
 def _sample(items: list[pytest.Item]) -> Iterator[pytest.Item]:
@@ -246,11 +249,11 @@ def server(request: pytest.FixtureRequest) -> Iterator[LocalServer | None]:
     if not request.config.getoption("--postgres"):
         yield None
         return
-    from postgres.kept_sessions import kept_sessions
-    from postgres.server import QUICK, LocalServer, RunningServer
+    from support.postgres.kept_sessions import kept_sessions
+    from support.postgres.server import QUICK, LocalServer, RunningServer
 
     if request.config.getoption("--hosted"):
-        from postgres.hosted import HostedServer
+        from support.postgres.hosted import HostedServer
 
         with HostedServer(**QUICK) as hosted:
             yield hosted
@@ -265,7 +268,7 @@ def path(tmp_path: Path, server: LocalServer | None, request: pytest.FixtureRequ
     """The address of a store that does not exist yet, unless the test uses `ready_store`."""
     if server is None:
         return tmp_path / "store.db"
-    from postgres.hosted import POOLED
+    from support.postgres.hosted import POOLED
 
     address = server.spare_address() if "ready_store" in request.fixturenames else server.new_address()
     return address.replace(POOLED, "") if request.node.get_closest_marker("session") else address
@@ -324,7 +327,7 @@ def store(ready_file: Address) -> Iterator[DurableEngine]:
 def shared_sessions(server: LocalServer | None, monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests that create or restore their store, but need no new sessions of the server."""
     if server is not None:
-        monkeypatch.setattr("postgres.kept_sessions.kept_sessions.for_any_store", True)
+        monkeypatch.setattr("support.postgres.kept_sessions.kept_sessions.for_any_store", True)
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 from typing import Any
 
 from dura import Dura
-from support.stores import rows
+from support.stores.stores import rows
 
 
 def stored(app: Dura, sql: str) -> list[tuple[Any, ...]]:

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from cli.shop import Command, Shop, run_command, stock
+from cli.program.shop import Command, Shop, run_command, stock
 from dura.base.clock import system_clock
-from support.sandboxes import sandbox_on
-from support.stores import Address
+from support.processes.sandboxes import sandbox_on
+from support.stores.stores import Address
 
 
 @pytest.fixture

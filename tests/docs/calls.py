@@ -8,7 +8,7 @@ import pytest
 
 import dura
 import dura.records
-from docs.pages import Block
+from docs.support.pages import Block
 from dura.monitor import Monitor
 from dura.testing import Sandbox
 

@@ -7,10 +7,10 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from docs.pages import ENVIRONMENT, Block
+from docs.support.pages import ENVIRONMENT, Block
 from dura import DurableEngine, StoreError
 from dura.monitor import Monitor
-from support.waiting import can_be_told_to_end, wait_until
+from support.processes.waiting import can_be_told_to_end, wait_until
 
 _POOL = re.compile(r"\brun_workers?\(|\bapp\.run\(")
 _QUIET_SECONDS = 0.6

@@ -3,7 +3,7 @@
 import pytest
 
 from docs.calls import check_calls
-from docs.pages import PAGES, Block, blocks
+from docs.support.pages import PAGES, Block, blocks
 
 BLOCKS = [block for page in PAGES for block in blocks(page, "python") if not block.text.startswith(" ")]
 

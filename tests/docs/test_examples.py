@@ -1,15 +1,15 @@
-"""Every example is short, and has a test of what it prints. Those of the released examples are in `tests/released`."""
+"""Every example is short, and has a test of what it prints. Those of the released examples are in `tests/releases`."""
 
 import re
 from pathlib import Path
 
 import pytest
 
-from docs.pages import DOCS, ROOT, blocks
+from docs.support.pages import DOCS, ROOT, blocks
 
 EXAMPLES = ROOT / "examples"
 NAMES = sorted(path.stem for path in EXAMPLES.glob("*.py"))
-TESTS = (Path(__file__), ROOT / "tests" / "released" / "documented" / "test_examples.py")
+TESTS = (Path(__file__), ROOT / "tests" / "releases" / "manual" / "test_examples.py")
 
 
 def test_the_guide_to_the_engine_begins_with_its_example() -> None:

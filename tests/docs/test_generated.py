@@ -10,7 +10,7 @@ from pathlib import Path
 from types import ModuleType
 from xml.etree import ElementTree
 
-from docs.pages import DOCS, ROOT
+from docs.support.pages import DOCS, ROOT
 from dura_tui.settings.view_registry import VIEW_SPECS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
@@ -31,7 +31,7 @@ def script(path: str) -> ModuleType:
 def test_table_of_keys_is_current() -> None:
     keys = script("dura_tui/settings/keys.py")
     assert keys.BEGIN in MONITOR
-    assert keys.with_table(MONITOR) == MONITOR, "run `make keys`"
+    assert keys.with_table(MONITOR) == MONITOR, "run `make reference`"
 
 
 def test_monitor_page_lists_every_view_and_shows_every_image() -> None:
@@ -57,7 +57,7 @@ def test_readme_shows_an_animation_of_less_than_a_megabyte() -> None:
     frames = ElementTree.parse(file).findall("{*}g")
     for frame, drawn in zip(make.FRAMES, frames, strict=True):
         shown = " ".join("".join(drawn.itertext()).split())
-        assert frame.caption in shown, "run `make images`"
+        assert frame.caption in shown, "run `python docs/images/make.py`"
 
 
 def test_map_of_tests_names_every_folder_and_only_tests_that_exist() -> None:
@@ -70,7 +70,7 @@ def test_map_of_tests_names_every_folder_and_only_tests_that_exist() -> None:
 
 def test_counts_of_tests_are_added_up_by_folder_and_over_runs(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(
-        "import pytest\nfrom pathlib import Path\nfrom support.counts import Counts, counter\n"
+        "import pytest\nfrom pathlib import Path\nfrom support.stores.counts import Counts, counter\n"
         "@pytest.fixture\ndef count(record_property): return counter(record_property)\n"
         "def pytest_configure(config): config.pluginmanager.register(Counts(Path('out/counts.json')))\n"
     )

@@ -3,7 +3,7 @@
 import shlex
 from unittest.mock import Mock
 
-from docs.pages import DOCS, blocks
+from docs.support.pages import DOCS, blocks
 from dura import Context, Dura, Item, Step
 from dura.base.clock import system_clock
 from dura.cli import main

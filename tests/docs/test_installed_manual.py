@@ -1,10 +1,10 @@
-"""The manual that the build hook writes has no dead links. `tests/builds/wheel_contents.py` checks the wheel itself."""
+"""The manual that the build hook writes has no dead links. `tests/project/builds/wheel_contents.py` checks the wheel itself."""
 
 import runpy
 from pathlib import Path
 
 from docs.links import dead_links, links
-from docs.pages import DOCS, ROOT
+from docs.support.pages import DOCS, ROOT
 
 write_manual = runpy.run_path(str(DOCS / "installed_manual.py"))["write_manual"]
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from docs.links import anchors, links, target_of
-from docs.pages import DOCS, PAGES, ROOT
+from docs.support.pages import DOCS, PAGES, ROOT
 
 pytestmark = pytest.mark.core
 

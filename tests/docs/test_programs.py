@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from docs.pages import DOCS, PAGES, ROOT, Block, blocks
 from docs.programs import check_program, has_tests, programs_on, save_files
-from docs.pytest_runs import run_pytest
+from docs.support.pages import DOCS, PAGES, ROOT, Block, blocks
+from docs.support.pytest_runs import run_pytest
 
 PYTHON = [block for page in PAGES for block in blocks(page, "python")]
 SHOWN = {page: blocks(page) for page in PAGES if page not in (DOCS / "tutorial.md", ROOT / "README.md")}

@@ -4,10 +4,10 @@ import subprocess
 import sys
 from contextlib import closing
 
-from docs.layouts import check_layout
-from docs.pages import ENVIRONMENT
+from docs.support.layouts import check_layout
+from docs.support.pages import ENVIRONMENT
 from dura import DurableEngine
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 FACTORY = """# shop/factory.py
 from dura import Dura

@@ -11,7 +11,7 @@ import pytest
 
 import dura
 import dura.errors
-from docs.pages import PUBLIC_API, ROOT
+from docs.support.pages import PUBLIC_API, ROOT
 from dura.db.sqlite.schema.versions import newest_schema
 
 SOURCE = ROOT / "src" / "dura"

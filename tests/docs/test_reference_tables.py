@@ -5,7 +5,7 @@ import re
 from importlib import import_module
 from pkgutil import resolve_name
 
-from docs.pages import DOCS, PUBLIC_API
+from docs.support.pages import DOCS, PUBLIC_API
 from dura.cli.commands import COMMANDS
 
 REFERENCE = DOCS / "reference"

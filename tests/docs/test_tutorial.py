@@ -6,9 +6,9 @@ from typing import Final
 
 import pytest
 
-from docs.pages import DOCS, blocks, masked
-from docs.reader import reading
-from released.documented.tutorial import follow
+from docs.support.pages import DOCS, blocks, masked
+from docs.support.reader import reading
+from releases.manual.tutorial import follow
 
 pytestmark = pytest.mark.crash
 

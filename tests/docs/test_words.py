@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.pages import DOCS, PAGES, ROOT
+from docs.support.pages import DOCS, PAGES, ROOT
 from dura.base.states import SleepCause, State
 
 pytestmark = pytest.mark.core

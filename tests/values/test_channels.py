@@ -15,11 +15,11 @@ from typing import Any, Final
 
 import pytest
 
-from cli.shop import run_command
+from cli.program.shop import run_command
 from dura import ActionRefused, Context, Dura, GiveUp, NotStorable, Step, TaskFailed, Unfit
 from dura.testing import Sandbox
-from support.sandboxes import sandbox_on
-from support.searching import SOAK, usual_or_new
+from support.processes.sandboxes import sandbox_on
+from support.runner.searching import SOAK, usual_or_new
 from values.unions import UNIONS
 
 pytestmark = pytest.mark.search

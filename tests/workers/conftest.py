@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from workers.program import POOL_PROGRAM, Ledger, Program
+from workers.handlers.program import POOL_PROGRAM, Ledger, Program
 
 
 @pytest.fixture

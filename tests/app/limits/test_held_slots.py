@@ -18,10 +18,10 @@ from dura.workers.background.periodic_jobs import SlotKeeper
 from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool import prepare_pool
 from dura.workers.processes.supervisor_protocol import Supervision
-from support.claims import claim
-from support.clocks import ManualClock
-from support.pools import hurry
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.pools import hurry
 
 SITE = Limit('site "é"')
 

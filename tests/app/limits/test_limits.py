@@ -10,8 +10,8 @@ from dura import ActionRefused, Context, Dura, GiveUp, InvalidValue, Limit, Task
 from dura.app.task import Task
 from dura.cli import main
 from dura.testing import Sandbox
-from support.claims import claim
-from support.stores import rows
+from support.stores.claims import claim
+from support.stores.stores import rows
 
 pytestmark = pytest.mark.core
 

@@ -8,7 +8,7 @@ import pytest
 from dura import AsyncContext, Context, Dura, EventTimeout, Limit, TaskFailed
 from dura.app.task import Task
 from dura.testing import Sandbox
-from support.stores import plain
+from support.stores.stores import plain
 
 AnyTask = Task[..., ..., Any]
 

@@ -8,7 +8,7 @@ import pytest
 from dura import Dura, Limit
 from dura.store.claims.claim import claim_of
 from dura.workers.run_handler import give_back_runs, run_handler
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 ACCOUNT = Limit("account:{account}", 1)
 

@@ -25,8 +25,8 @@ from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.problems.problem import Kind
 from dura.records import Want
 from dura.store.claims.settle import defer
-from support.kinds import both_kinds, task_of
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.scenarios.kinds import both_kinds, task_of
 
 HOUR = timedelta(hours=1)
 HOURLY = RetryStrategy(kind="fixed", base_seconds=3600, jitter_factor=0)

@@ -18,11 +18,11 @@ import pytest
 
 from dura import ActionRefused, Context, Dura, DurableEngine, Limit, Rate, run_workers
 from dura.base.clock import to_text
-from support.clocks import ManualClock
-from support.counts import Count
-from support.searching import usual_or_new
-from support.stores import Address, rows
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.runner.searching import usual_or_new
+from support.stores.clocks import ManualClock
+from support.stores.counts import Count
+from support.stores.stores import Address, rows
 
 pytestmark = pytest.mark.search
 

@@ -9,7 +9,7 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Rate, RetryAfter, Step
 from dura.store.scheduling import rate_limits
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 HOURLY = Rate("api", 1, per=3600)
 

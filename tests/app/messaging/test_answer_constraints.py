@@ -22,10 +22,10 @@ from dura.records import Want
 from dura.store.waits.question_json import checksum
 from dura.testing import Sandbox
 from dura.values.codecs.builder import form_of
-from postgres.server import LocalServer
-from support.clocks import ManualClock
-from support.sandboxes import sandbox_on
-from support.stores import rows
+from support.postgres.server import LocalServer
+from support.processes.sandboxes import sandbox_on
+from support.stores.clocks import ManualClock
+from support.stores.stores import rows
 
 Amount = Annotated[Decimal, Field(gt=0, le=50)]
 

@@ -22,9 +22,9 @@ from dura import (
 from dura.app.calls import received_values
 from dura.app.execution.aio import call_runner
 from dura.store.waits import streams, waits
-from support.kinds import both_kinds, task_of
-from support.stores import rows
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.scenarios.kinds import both_kinds, task_of
+from support.stores.stores import rows
 
 
 @dataclass

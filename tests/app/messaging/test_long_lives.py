@@ -6,8 +6,8 @@ from typing import Any
 from app.stored import stored
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Question, StepFailed
 from dura.testing import Sandbox
-from support.kinds import both_kinds, task_of
-from support.stores import rounds
+from support.scenarios.kinds import both_kinds, task_of
+from support.stores.stores import rounds
 
 
 def test_a_poll_asks_until_there_is_an_answer_and_keeps_one_row(

@@ -9,8 +9,8 @@ import pytest
 
 from dura import ActionRefused, AsyncContext, Context, GiveUp, InvalidValue, Step, TaskFailed
 from dura.store.waits import messages
-from support.kinds import both_kinds, task_of
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.scenarios.kinds import both_kinds, task_of
 
 pytestmark = pytest.mark.core
 

@@ -9,11 +9,11 @@ from typing import Annotated
 import pytest
 from pydantic import AfterValidator, Field, StringConstraints
 
-from cli.shop import run_command
+from cli.program.shop import run_command
 from dura import AsyncContext, Context, Dura, Question, Unfit
 from dura.testing import UnsafeDeploy, check_deploy
-from support.kinds import both_kinds, task_of
-from support.stores import rows
+from support.scenarios.kinds import both_kinds, task_of
+from support.stores.stores import rows
 
 
 @dataclass

@@ -11,8 +11,8 @@ from dura import AsyncContext, Context, Dura, GiveUp, StoreBusy
 from dura.app.definitions.code_checksums import checksum_of
 from dura.store.waits import messages
 from dura.workers.background.periodic_jobs import Offering
-from support.kinds import both_kinds, task_of
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.scenarios.kinds import both_kinds, task_of
 
 Old = Literal["renew", "cancel"]
 New = Literal["renew", "cancel", "pause"]

@@ -13,14 +13,14 @@ from typing import Any, Literal, TypedDict
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from cli.shop import Done, run_command
+from cli.program.shop import Done, run_command
 from dura import AsyncContext, Context, Dura, Handle, Unfit
 from dura.app.calls.received_values import read_payload
 from dura.testing import Sandbox
 from dura.values.codecs.builder import codec_of, payload_form
 from dura.values.parse_typed_input import payload_objection
-from support.shells import split
-from support.stores import dump, rows
+from support.processes.shells import split
+from support.stores.stores import dump, rows
 
 Command = Callable[..., Done]
 

@@ -4,7 +4,7 @@ import pytest
 
 from dura import AsyncContext, Context
 from dura.app.calls.publish_and_stream import Reader
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 WARNING = "occupies a worker while it reads the stream"
 

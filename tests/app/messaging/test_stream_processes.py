@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from support import forked
-from support.stores import Address
+from support.processes import forked
+from support.stores.stores import Address
 
 PROGRAM = """
 import asyncio, os, sys, warnings

@@ -21,7 +21,7 @@ from dura import (
     current_context,
 )
 from dura.store.waits import streams
-from support.kinds import both_kinds, task_of
+from support.scenarios.kinds import both_kinds, task_of
 
 
 @dataclass

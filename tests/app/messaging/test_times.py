@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from dura import AsyncContext, Context, InvalidValue, RetryAfter, Step, TaskFailed
-from support.stores import rows
+from support.stores.stores import rows
 
 TOKYO = ZoneInfo("Asia/Tokyo")
 

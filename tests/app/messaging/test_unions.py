@@ -11,13 +11,13 @@ from typing import Any, Literal
 import pytest
 from pydantic import BaseModel, Field, model_validator
 
-from cli.shop import run_command
+from cli.program.shop import run_command
 from dura import AsyncContext, Context, Dura, Unfit
 from dura.testing import UnsafeDeploy, check_deploy
 from dura.values.codecs.builder import codec_of, form_of
 from dura.values.codecs.codec import as_new
 from dura.values.json_schema import describe
-from support.kinds import both_kinds, task_of
+from support.scenarios.kinds import both_kinds, task_of
 
 
 class Settings(BaseModel):

@@ -7,7 +7,7 @@ import pytest
 from dura import Dura, Heartbeat
 from dura.workers.aio import blocked_loop_watch
 from dura.workers.worker import Worker
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 
 class Turns(Heartbeat):

@@ -9,7 +9,7 @@ import pytest
 
 from dura import AsyncContext, Dura
 from dura.testing import Sandbox
-from support.kinds import both_kinds, task_of
+from support.scenarios.kinds import both_kinds, task_of
 
 SUPERVISED = """
 import decimal, os, signal, threading, dura

@@ -14,8 +14,8 @@ import pytest
 
 import dura
 from dura import Dura, DurableEngine, RetryStrategy, Step
-from support.stores import Address
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.stores.stores import Address
 
 LATER: Final = RetryStrategy(kind="fixed", base_seconds=3600)
 ONCE: Final = Step("s", attempts=1)

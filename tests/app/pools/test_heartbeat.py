@@ -4,8 +4,8 @@ import asyncio
 import threading
 
 from dura import Dura, Heartbeat
-from support.stores import Address
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.stores.stores import Address
 
 
 class Beats(Heartbeat):

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dura import Dura
-from support.stores import Address, own_connection
+from support.stores.stores import Address, own_connection
 
 pytestmark = pytest.mark.hosted
 

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from dura import AsyncContext, Context, Debounce, Dura, RetryStrategy, Step
-from support.kinds import both_kinds, task_of
+from support.scenarios.kinds import both_kinds, task_of
 
 RETRIED, REUSED = (
     "although its task has `attempts=1`",

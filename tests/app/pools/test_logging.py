@@ -11,7 +11,7 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, StepFailed
 from dura.testing import Sandbox
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 
 def test_a_step_that_fails_for_good_is_a_warning_and_a_task_an_error_both_with_their_exceptions(

@@ -7,10 +7,10 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, Heartbeat
 from dura.base.clock import seconds_between
-from support.clocks import ManualClock
-from support.pools import hurry
-from support.stores import rows
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.stores.clocks import ManualClock
+from support.stores.pools import hurry
+from support.stores.stores import rows
 
 LEASE_SECONDS = 120
 

@@ -9,9 +9,9 @@ import pytest
 from dura import Context, Dura, TaskFailed
 from dura.app.execution import run_preconditions
 from dura.store.claims.crash_blame import deaths_of
-from support import forked
-from support.pools import hurry
-from support.waiting import wait_until
+from support.processes import forked
+from support.processes.waiting import wait_until
+from support.stores.pools import hurry
 
 
 @pytest.mark.crash

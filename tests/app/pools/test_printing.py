@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 _SHOP = """
 import os, sys

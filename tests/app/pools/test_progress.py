@@ -15,9 +15,9 @@ from dura.records import Progress, Want
 from dura.testing import Sandbox
 from dura.workers.background import progress_and_log_buffer
 from dura.workers.background.progress_and_log_buffer import write_journals
-from support.claims import claim
-from support.stores import Address, plain, rows
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.stores.claims import claim
+from support.stores.stores import Address, plain, rows
 
 
 @pytest.fixture

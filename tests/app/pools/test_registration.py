@@ -21,10 +21,10 @@ from dura.store.claims import pool_registry
 from dura.values.json_schema import check_answer
 from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import PoolState
-from support.clocks import ManualClock
-from support.pools import hurry, seen
-from support.stores import Address, refusing, rows
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.stores.clocks import ManualClock
+from support.stores.pools import hurry, seen
+from support.stores.stores import Address, refusing, rows
 
 
 @dataclass

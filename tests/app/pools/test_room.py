@@ -15,10 +15,10 @@ from dura.store.claims import claim_by_name
 from dura.store.claims.claim_by_name import Search
 from dura.store.claims.claim_runs import ClaimRequest
 from dura.workers.pool import prepare_pool
-from support.clocks import ManualClock
-from support.pools import hurry
-from support.stores import Address
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
+from support.stores.clocks import ManualClock
+from support.stores.pools import hurry
+from support.stores.stores import Address
 
 ANY = ClaimRequest(worker_id="w", lease_seconds=60, queues=None, max_priority=None)
 

@@ -10,9 +10,9 @@ import pytest
 from dura import Context, Step
 from dura.app.execution.failures.to_settlement import settlement_of
 from dura.workers.background.slow_task_report import Activity
-from support.patching import replace_function
-from support.pools import hurry
-from support.waiting import wait_until
+from support.processes.patching import replace_function
+from support.processes.waiting import wait_until
+from support.stores.pools import hurry
 
 WARNING = "still holds a worker"
 

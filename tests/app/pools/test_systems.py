@@ -17,8 +17,8 @@ from dura import AsyncContext, Context, Cron, Dura, Step
 from dura.testing import Sandbox
 from dura.timing.zones import zone_name
 from dura.values.codecs.builder import codec_of
-from support.stores import Address
-from support.waiting import OWN_CONSOLE, press_ctrl_c
+from support.processes.waiting import OWN_CONSOLE, press_ctrl_c
+from support.stores.stores import Address
 
 pytestmark = pytest.mark.sqlite
 

@@ -12,10 +12,10 @@ import pytest
 from dura import Context, Dura, DurableEngine, InvalidValue, Step, StepFailed, TaskFailed, run_worker
 from dura.workers.pool import prepare_pool
 from dura.workers.pool_state import PoolState
-from support import forked
-from support.clocks import ManualClock
-from support.stores import Address, plain, rows
-from support.waiting import ask_to_stop, wait_until
+from support.processes import forked
+from support.processes.waiting import ask_to_stop, wait_until
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, plain, rows
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ import pytest
 
 from dura import DurableEngine
 from dura.cli import main
-from support.claims import started
-from support.clocks import ManualClock
-from support.stores import Address, rows
-from tui.harness import ask, go_to, running, says, text
+from support.stores.claims import started
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.support.harness import ask, go_to, running, says, text
 
 pytestmark = pytest.mark.sqlite
 

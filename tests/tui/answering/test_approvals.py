@@ -11,10 +11,11 @@ from dura.monitor import Monitor
 from dura.monitor.lists.tasks.events_and_approvals import event_kind
 from dura.records import Want
 from dura_tui.widgets.inputs import harmless
-from support.claims import at_once, claim
-from support.clocks import ManualClock
-from support.stores import Address, rows
-from tui.harness import (
+from support.stores.claims import at_once, claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.snapshots.scenes import wait
+from tui.support.harness import (
     Screen,
     go_to,
     header,
@@ -27,7 +28,6 @@ from tui.harness import (
     tick,
     until,
 )
-from tui.scenes import wait
 
 pytestmark = pytest.mark.server_screen
 

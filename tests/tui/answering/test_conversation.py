@@ -7,8 +7,8 @@ from rich.console import Console
 from dura.monitor import Monitor
 from dura.redaction.rules import BUILT_IN
 from dura_tui.follow_task import TIMED_OUT, watch
-from support.chats import Chat, chatted, publish, publisher
-from tui.harness import go_to, running, says, text, tick, until
+from support.scenarios.chats import Chat, chatted, publish, publisher
+from tui.support.harness import go_to, running, says, text, tick, until
 
 
 async def test_a_message_is_sent_with_one_key_and_its_answer_appears(engine, path, clock) -> None:

@@ -5,11 +5,11 @@ from textual.widgets import Input
 
 from dura import DurableEngine
 from dura_tui.actions.json_payload import parse_payload
-from monitor.monitored import park
-from support.claims import claim
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import monitor, running, says, text
+from monitor.lists.monitored import park
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import monitor, running, says, text
 
 
 def wait(engine: DurableEngine, event: str, seconds: float) -> str:

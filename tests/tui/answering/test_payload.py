@@ -26,11 +26,11 @@ from dura_tui.actions.json_payload import (
 )
 from dura_tui.dialogs.actions.confirm import ActionDialog
 from dura_tui.widgets.inputs import harmless
-from support.clocks import ManualClock
-from support.odd_values import odd_value
-from support.stores import Address, rows
-from tui.harness import Screen, go_to, monitor, running, says, text, until
-from tui.scenes import wait
+from support.scenarios.odd_values import odd_value
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.snapshots.scenes import wait
+from tui.support.harness import Screen, go_to, monitor, running, says, text, until
 
 TEXTS = st.one_of(
     st.text(max_size=8), st.sampled_from(["<text>", "<value>", '"<text>', "\0<text>", "\\", MARK])

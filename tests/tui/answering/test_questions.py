@@ -14,13 +14,13 @@ from dura.records import Want
 from dura.testing import Sandbox
 from dura_tui.actions.writer import Operator
 from dura_tui.views.row_to_target import target_of
-from postgres.server import LocalServer
-from support import asking
-from support.clocks import ManualClock
-from support.sandboxes import sandbox_on
-from support.shells import split
-from support.stores import Address, rows
-from tui.harness import Screen, go_to, gone, monitor, running, says, table, text, until
+from support.postgres.server import LocalServer
+from support.processes.sandboxes import sandbox_on
+from support.processes.shells import split
+from support.scenarios import asking
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.support.harness import Screen, go_to, gone, monitor, running, says, table, text, until
 
 
 @pytest.fixture

@@ -7,12 +7,12 @@ import pytest
 
 from dura import Context, Dura, Handle
 from dura.testing import Sandbox
-from postgres.server import LocalServer
-from support.asking import Booking
-from support.clocks import ManualClock
-from support.sandboxes import sandbox_on
-from support.stores import rows
-from tui.harness import Screen, go_to, gone, in_dialog, running, says, table, until
+from support.postgres.server import LocalServer
+from support.processes.sandboxes import sandbox_on
+from support.scenarios.asking import Booking
+from support.stores.clocks import ManualClock
+from support.stores.stores import rows
+from tui.support.harness import Screen, go_to, gone, in_dialog, running, says, table, until
 
 
 @pytest.fixture

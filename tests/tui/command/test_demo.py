@@ -19,7 +19,7 @@ from dura.records.monitor.queries import HistoryPeriod
 from dura_tui.demo.shop import world
 from dura_tui.demo.store import DemoStore
 from dura_tui.first_read import OVERVIEW
-from support.waiting import wait_until
+from support.processes.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

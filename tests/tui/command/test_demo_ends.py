@@ -15,9 +15,9 @@ import pytest
 from dura.base.system.processes.signals import STOP_SIGNALS
 from dura_tui.demo import shop, store
 from dura_tui.demo.store import DemoStore
-from support.stores import rows
-from support.waiting import wait_until
-from tui.far_end import Terminal
+from support.processes.waiting import wait_until
+from support.stores.stores import rows
+from tui.support.far_end import Terminal
 
 
 class Complaints(logging.Handler):

@@ -16,11 +16,11 @@ from dura.records import Want
 from dura_tui import cli
 from dura_tui.background_reader import Feed, NothingChanged, SnapshotArrived
 from dura_tui.first_read import OVERVIEW, FirstLook
-from support.clocks import ManualClock
-from support.stores import Address
-from support.waiting import wait_until
-from tui.far_end import Terminal
-from tui.harness import fill, monitor, running
+from support.processes.waiting import wait_until
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.far_end import Terminal
+from tui.support.harness import fill, monitor, running
 
 PROGRAM = """
 import json, sys

@@ -9,11 +9,11 @@ from dura import DurableEngine
 from dura_tui.app import DuraApp
 from dura_tui.settings.alerts import MEASURES, Alarms, Measure, parse_alert
 from dura_tui.settings.config import Settings
-from support.claims import claim
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import Screen, gone, monitor, running, says, text, tick, until
-from tui.stored import look
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import Screen, gone, monitor, running, says, text, tick, until
+from tui.support.stored import look
 
 
 @pytest.mark.parametrize(

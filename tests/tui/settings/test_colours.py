@@ -12,11 +12,11 @@ from dura.monitor.format import cells
 from dura_tui.settings.config import THEMES, Settings
 from dura_tui.settings.theme import OURS, after
 from dura_tui.settings.view_registry import VIEW_SPECS
-from support.clocks import ManualClock
-from support.stores import Address
-from support.waiting import wait_until
-from tui.far_end import Terminal
-from tui.harness import fill, monitor, running, says
+from support.processes.waiting import wait_until
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.far_end import Terminal
+from tui.support.harness import fill, monitor, running, says
 
 pytestmark = pytest.mark.sqlite
 

@@ -10,11 +10,11 @@ from dura import DurableEngine
 from dura_tui.cli import make_parser
 from dura_tui.settings.config import Settings, SettingsError, default_text, load, parse
 from dura_tui.settings.keys import DEFAULT_KEYMAP, KEYS, MOVING, as_textual, displayed
-from support.clocks import ManualClock
-from support.stores import Address
-from support.waiting import wait_until
-from tui.far_end import Terminal
-from tui.harness import fill, monitor, running, says, table, text, until, view
+from support.processes.waiting import wait_until
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.far_end import Terminal
+from tui.support.harness import fill, monitor, running, says, table, text, until, view
 
 
 def faults(settings: str) -> list[str]:

@@ -16,10 +16,10 @@ from dura.monitor import Monitor
 from dura.monitor.format.format_values import at, at_with_zone
 from dura_tui.follow_task import watch
 from dura_tui.settings.config import parse
-from support.claims import started
-from support.clocks import ManualClock
-from support.stores import Address, rows
-from tui.harness import ask, fill, go_to, running, says, text
+from support.stores.claims import started
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.support.harness import ask, fill, go_to, running, says, text
 
 pytestmark = pytest.mark.sqlite
 

@@ -2,10 +2,10 @@
 
 from dura import ClaimedTask, DurableEngine, process_task
 from dura.monitor.task.error import short_path
-from support.claims import claim
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import open_task, running, says, text
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import open_task, running, says, text
 
 
 def send() -> None:

@@ -11,11 +11,11 @@ from dura import Context, Dura, GiveUp, Question
 from dura.cli import main
 from dura.redaction import MARK
 from dura.testing import Sandbox
-from postgres.server import LocalServer
-from support.clocks import ManualClock
-from support.sandboxes import sandbox_on
-from support.stores import Address, rows
-from tui.harness import Screen, caught_up, go_to, rows_shown, running, says, table, until
+from support.postgres.server import LocalServer
+from support.processes.sandboxes import sandbox_on
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.support.harness import Screen, caught_up, go_to, rows_shown, running, says, table, until
 
 pytestmark = pytest.mark.server_screen
 

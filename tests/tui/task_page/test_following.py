@@ -10,11 +10,11 @@ from dura.records import Want
 from dura.store.claims.fencing import MAX_LOG_CHARS, record_progress
 from dura_tui.views.task_page import DetailView
 from dura_tui.widgets.live_table import LiveTable
-from monitor.monitored import finish_step
-from support.claims import claim
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import fail_in_step, go_to, in_dialog, running, says, table, text, until, view
+from monitor.lists.monitored import finish_step
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import fail_in_step, go_to, in_dialog, running, says, table, text, until, view
 
 TRACEBACK = 'Traceback (most recent call last):\n  File "/srv/shop/imports.py", line 41, in parse\n    int(row["price"])\n'
 

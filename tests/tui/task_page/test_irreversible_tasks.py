@@ -3,10 +3,10 @@
 import pytest
 
 from dura import Context, Dura, DurableEngine, GiveUp, Step, process_task
-from support.asking_orders import Orders
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import go_to, in_dialog, running, says
+from support.scenarios.asking_orders import Orders
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import go_to, in_dialog, running, says
 
 
 def parcel_of(orders: Orders, *, is_lost: bool) -> str:

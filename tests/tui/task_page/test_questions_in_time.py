@@ -7,9 +7,9 @@ from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.records import Want
 from dura_tui.views import timeline
-from support.claims import claim
-from support.clocks import ManualClock
-from support.stores import Address
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
 
 
 def test_questions_that_were_asked_together_begin_together_and_end_with_their_answers(

@@ -11,10 +11,10 @@ from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.records import Want
 from dura_tui.views import timeline
-from support.clocks import ManualClock
-from support.retried import fail, restarted, retried, take
-from support.stores import Address
-from tui.harness import Screen, caught_up, go_to, open_task, running, says, table, text
+from support.scenarios.retried import fail, restarted, retried, take
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import Screen, caught_up, go_to, open_task, running, says, table, text
 
 
 async def put_cursor(pilot: Screen, words: str) -> None:

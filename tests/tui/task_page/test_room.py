@@ -4,8 +4,8 @@ import pytest
 from rich.cells import cell_len
 
 from dura import process_task
-from support.claims import claim
-from tui.harness import open_task, running, text
+from support.stores.claims import claim
+from tui.support.harness import open_task, running, text
 
 pytestmark = pytest.mark.sqlite
 

@@ -4,8 +4,8 @@ import json
 
 from dura.monitor.task.error import traceback_lines
 from dura_tui.widgets.text_view import Preview
-from tui.settling import settled
-from tui.table_app import drawn, shown
+from tui.support.settling import settled
+from tui.support.table_app import drawn, shown
 
 
 async def test_a_traceback_loses_its_carets_and_the_end_of_long_source_but_none_of_its_error():

@@ -7,10 +7,10 @@ import pytest
 from dura import Context, Dura, GiveUp, Step
 from dura.cli import main
 from dura.monitor.task.steps import step_key
-from monitor.monitored import finish_step
-from support import stalled
-from support.claims import claim
-from tui.harness import go_to, open_task, running, says, table, text
+from monitor.lists.monitored import finish_step
+from support.scenarios import stalled
+from support.stores.claims import claim
+from tui.support.harness import go_to, open_task, running, says, table, text
 
 
 def finish(engine, task, *numbers):

@@ -10,10 +10,10 @@ from dura import DurableEngine
 from dura.monitor.format import cells
 from dura.records import AttemptRow, CheckpointRow, Loss, TaskDetail, TaskRow, Waiter
 from dura_tui.views import timeline
-from support.claims import claim
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import Shop, fill, go_to, running, says, table, until
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import Shop, fill, go_to, running, says, table, until
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 

@@ -3,8 +3,8 @@
 import pytest
 
 from dura import Dura
-from support.left_undo import order_with_undo_left
-from tui.harness import go_to, running, says
+from support.scenarios.left_undo import order_with_undo_left
+from tui.support.harness import go_to, running, says
 
 
 @pytest.mark.parametrize("place", ["problem", "task", "failures"])

@@ -2,8 +2,8 @@
 
 from datetime import timedelta
 
-from monitor import running_shop
-from tui.harness import gone, running, says, text, unbroken
+from monitor.lists import running_shop
+from tui.support.harness import gone, running, says, text, unbroken
 
 shop = running_shop.shop
 

@@ -14,11 +14,11 @@ from dura_tui.actions import writer
 from dura_tui.settings.bookmarks import Bookmark
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import Keymap
-from support.claims import claim
-from support.searching import usual_or_new
-from tui.harness import caught_up, running, says, text, until
-from tui.keyboard import Keyboard
-from tui.office import has_dialog
+from support.runner.searching import usual_or_new
+from support.stores.claims import claim
+from tui.support.harness import caught_up, running, says, text, until
+from tui.support.keyboard import Keyboard
+from tui.support.office import has_dialog
 
 pytestmark = pytest.mark.search
 

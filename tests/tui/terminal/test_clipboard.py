@@ -14,12 +14,12 @@ from dura import DurableEngine
 from dura.base.text.display import printable
 from dura_tui.settings.config import Settings
 from dura_tui.terminal import clipboard
-from support.clocks import ManualClock
-from support.odd_values import odd_value
-from support.stores import Address
-from support.waiting import wait_until
-from tui.far_end import Terminal
-from tui.harness import fill, go_to, monitor, running, says
+from support.processes.waiting import wait_until
+from support.scenarios.odd_values import odd_value
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.far_end import Terminal
+from tui.support.harness import fill, go_to, monitor, running, says
 
 BARE = "\x1b]52;c;b3JkXzE=\a"
 

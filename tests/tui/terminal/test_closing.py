@@ -3,8 +3,8 @@
 import pytest
 
 from dura_tui.dialogs.dialog import Box, Dialog
-from support.claims import claim
-from tui.harness import ask, fail_in_step, fill, go_to, monitor, open_task, running, until
+from support.stores.claims import claim
+from tui.support.harness import ask, fail_in_step, fill, go_to, monitor, open_task, running, until
 
 pytestmark = pytest.mark.sqlite
 

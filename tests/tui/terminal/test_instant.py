@@ -12,10 +12,10 @@ from dura.monitor.format.table import Table
 from dura_tui.app import DuraApp
 from dura_tui.views import panes
 from dura_tui.views.task_page import DetailView
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import caught_up, monitor, running, table, text
-from tui.settling import settled
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import caught_up, monitor, running, table, text
+from tui.support.settling import settled
 
 pytestmark = pytest.mark.sqlite
 

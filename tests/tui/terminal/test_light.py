@@ -11,11 +11,11 @@ from textual.geometry import Region
 from dura import DurableEngine
 from dura_tui.settings.view_registry import VIEW_SPECS
 from dura_tui.widgets.live_table import LiveTable
-from support.clocks import ManualClock
-from support.stores import Address
-from support.waiting import wait_until
-from tui.far_end import Terminal
-from tui.harness import fill, go_to, monitor, running, table, text, tick
+from support.processes.waiting import wait_until
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.far_end import Terminal
+from tui.support.harness import fill, go_to, monitor, running, table, text, tick
 
 LOOKS = 12
 

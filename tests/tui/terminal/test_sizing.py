@@ -8,7 +8,7 @@ from dura.monitor.format.table import Column
 from dura_tui.dialogs.dialog import Backdrop
 from dura_tui.terminal.diff_output import HoldingScreen
 from dura_tui.widgets.live_table import LiveTable, Row
-from tui.harness import text
+from tui.support.harness import text
 
 
 @pytest.mark.parametrize("kind", [HoldingScreen, Backdrop])

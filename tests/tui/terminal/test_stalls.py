@@ -8,9 +8,9 @@ from textual import _time
 
 from dura import DurableEngine
 from dura.base.text.display import short_id
-from support.clocks import ManualClock
-from support.stores import Address
-from tui.harness import running, says, table
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import running, says, table
 
 pytestmark = pytest.mark.sqlite
 

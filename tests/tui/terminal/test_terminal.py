@@ -11,9 +11,9 @@ import pytest
 
 from dura import DurableEngine
 from dura_tui.terminal.hangup import HUNG_UP
-from support.stores import Address
-from support.waiting import wait_until
-from tui.far_end import Terminal
+from support.processes.waiting import wait_until
+from support.stores.stores import Address
+from tui.support.far_end import Terminal
 
 if sys.platform == "win32":
     pytest.skip("Windows has neither the pseudo-terminals nor the signals of POSIX", allow_module_level=True)

@@ -22,9 +22,9 @@ import dura_tui
 from dura import DurableEngine
 from dura_tui.app import DuraApp
 from dura_tui.terminal import diff_output
-from support.stores import Address
-from support.waiting import wait_until
-from tui.far_end import Terminal
+from support.processes.waiting import wait_until
+from support.stores.stores import Address
+from tui.support.far_end import Terminal
 
 
 def test_an_app_writes_updates_with_the_method_that_drawing_replaces() -> None:

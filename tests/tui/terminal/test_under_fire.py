@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from support import forked
-from support.audit import audit_entries
-from support.stores import Address
-from support.waiting import wait_until
-from tui.harness import PAUSES
-from tui.tmux import FOUND, Tmux
+from support.processes import forked
+from support.processes.waiting import wait_until
+from support.stores.audit import audit_entries
+from support.stores.stores import Address
+from tui.support.harness import PAUSES
+from tui.support.tmux import FOUND, Tmux
 
 pytestmark = [
     pytest.mark.server_screen,

@@ -1,0 +1,292 @@
+"""How an action is confirmed: by its letter, by a word in the bottom border, and by the keys that pressed buttons."""
+
+import json
+from typing import Any
+
+import pytest
+from rich.segment import Segment
+from rich.style import Style
+from textual.events import Key
+from textual.widget import Widget
+from textual.widgets import OptionList
+
+from dura import DurableEngine
+from dura_tui.settings.theme import OURS
+from dura_tui.terminal import typeahead
+from support.stores.claims import claim, started
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.support.clicking import click
+from tui.support.harness import (
+    Screen,
+    ask,
+    caught_up,
+    fill,
+    go_to,
+    gone,
+    in_dialog,
+    monitor,
+    running,
+    says,
+    text,
+    tick,
+    until,
+)
+from tui.support.settling import LONGEST
+from tui.support.stored import audit, run_of
+
+pytestmark = pytest.mark.sqlite
+
+REFUND = "Refund 1200 EUR for order A-101?"
+
+
+def question(engine: DurableEngine, **more: Any) -> str:
+    return ask(engine, started(engine, name="refund", params=None), REFUND, {"type": "boolean"}, **more)
+
+
+def answers(path: Address, event: str) -> list[bool]:
+    found = rows(path, "SELECT payload FROM events WHERE event_name = ?", event)
+    return [json.loads(payload)["answer"] for (payload,) in found]
+
+
+def segments(pilot: Screen, words: str) -> list[Segment]:
+    """The visible pieces of the line with these words, inside the dialog."""
+    left, top, right, bottom = pilot.app.screen.query_one(".box").content_region.corners
+    strips = [strip.crop(left, right) for strip in pilot.app.screen._compositor.render_strips()[top:bottom]]
+    return [piece for strip in strips if words in strip.text for piece in strip if piece.text.strip()]
+
+
+def contrast(style: Style | None) -> float:
+    """The ratio between a text and its background, as WCAG defines it."""
+    assert style is not None
+    brightness = []
+    for colour in (style.color, style.bgcolor):
+        assert colour is not None
+        parts = colour.get_truecolor().normalized
+        red, green, blue = (x / 12.92 if x <= 0.04045 else ((x + 0.055) / 1.055) ** 2.4 for x in parts)
+        brightness.append(0.2126 * red + 0.7152 * green + 0.0722 * blue + 0.05)
+    return max(brightness) / min(brightness)
+
+
+async def test_the_same_letter_twice_answers_and_so_do_the_sequences_with_enter(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    ways = {
+        "y y": True, "n n": False, "n y y": True, "y n n": False, "down y y": True,
+        "y enter y": True, "n enter y": False, "n enter n n": False, "n ctrl+s y": False, "n tab tab y": False,
+    }  # fmt: skip
+    events = {keys: question(engine) for keys in ways}
+    async with running(path, clock) as pilot:
+        for keys, event in events.items():
+            *first, last = keys.split()
+            await go_to(pilot, "8", event)
+            await pilot.press("i", *first)
+            assert answers(path, event) == [], keys
+            await pilot.press(last)
+            assert answers(path, event) == [ways[keys]], keys
+
+
+async def test_a_question_is_its_heading_and_a_text_with_a_double_letter_does_not_answer_it(
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    event = question(engine, timeout=50, details={"amount": 1200, "reason": "damaged"})
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        await pilot.press("i")
+        await says(pilot, f"╭─ {REFUND} ─", "│  amount   1200", "│  reason   damaged", "expires in 50s")
+        await tick(pilot, clock, 8)
+        assert "expires in 42s" in in_dialog(pilot)
+        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", LONGEST)
+        await pilot.press(*"cannot")
+        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 0.0)
+        await click(pilot, "n no", times=2)
+        await says(pilot, "▸ no", "Press n again to answer no.", "╰─ y yes · n no · r reason · esc back ─")
+        assert answers(path, event) == []
+        await click(pilot, "n no")
+        assert answers(path, event) == [False]
+
+
+async def test_a_question_says_that_it_is_no_longer_open_and_takes_no_answer(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task = started(engine, name="refund", params=None)
+    event = ask(engine, task, REFUND, {"type": "boolean"})
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        await pilot.press("i")
+        assert "no longer open" not in in_dialog(pilot)
+        engine.answer_question(task_id=task.task_id, answer=True, actor="ann")
+        await says(pilot, "this question is no longer open")
+        assert "Press" not in in_dialog(pilot)
+        await pilot.press("n", "n")
+        assert "y yes" not in text(pilot)
+    assert answers(path, event) == [True]
+
+
+async def at_once(pilot: Screen, *keys: str) -> None:
+    """Send keys that were all pressed at the same moment, like those of a pasted text."""
+    events = [Key(key, None) for key in keys]
+    for event in events:
+        event.time = events[0].time
+        pilot.app.post_message(event)
+    await caught_up(pilot)
+
+
+async def test_a_held_letter_or_a_pasted_text_answers_no_question_and_confirms_nothing(
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events = [question(engine), question(engine)]
+    shop = fill(engine)
+    monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 1e-9)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.backed_off)
+        await at_once(pilot, "w", "enter", *"delay")
+        await says(pilot, "Press y to wake.")
+        await pilot.press("escape")
+        await go_to(pilot, "8", events[0])
+        await pilot.press("i")
+        for pasted in ("lynn", "nnnnn", "yyyy", "nanny", "y"):
+            await at_once(pilot, *pasted)
+            assert audit(path) == [], pasted
+        await at_once(pilot, *"nn")
+    assert [answers(path, event) for event in events] == [[False], []]
+
+
+async def test_a_number_that_is_typed_after_the_last_field_replaces_the_one_before(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.running)
+        await at_once(pilot, *"x30", "enter", "enter", *"45", "enter", "y")
+    assert str(run_of(path, shop.running)["claim_expires_at"]).startswith("2026-01-01T00:01:45")
+
+
+async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for what in ("orders", "users"):
+        engine.spawn_task(name="export", params={"what": what})
+    task = claim(engine, timeout_secs=20)
+    claim(engine, timeout_secs=600)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "2", task.run_id)
+        await pilot.press("x")
+        await says(pilot, "╭─ Extend the lease of export orders ─", "╰─ y extend · esc back · tab more ─")
+        assert "The lease expires in 20s unless renewed" in in_dialog(pilot)
+        await tick(pilot, clock, 6)
+        assert "The lease expires in 14s" in in_dialog(pilot)
+        await pilot.press("y")
+        assert str(run_of(path, task.task_id)["claim_expires_at"]).startswith("2026-01-01T00:02:20")
+
+        await pilot.press("x")
+        engine.extend_claim(run_id=task.run_id, by_secs=294, claim_token=task.claim_token)
+        await says(pilot, "The lease expires in 4m 54s")
+        await pilot.press("enter", *"1day")
+        assert " 1day " in in_dialog(pilot), "the y of a unit is text"
+        await pilot.press("y")
+    assert str(run_of(path, task.task_id)["claim_expires_at"]).startswith("2026-01-02T00:05:00")
+
+
+async def test_the_words_in_the_border_can_be_clicked_and_the_reason_appears_on_demand(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.backed_off)
+        await pilot.press("w", "tab")
+        await says(pilot, "reason, for the audit")
+        await click(pilot, "esc back")
+        await gone(pilot, "Wake sync_crm")
+        await pilot.press("w")
+        await tick(pilot, clock, 40)
+        assert "The task wakes by itself in 50s" in in_dialog(pilot)
+        assert "reason" not in in_dialog(pilot)
+        await click(pilot, "r reason")
+        await pilot.press(*"why")
+        await click(pilot, "enter next")
+        await says(pilot, "Press y to wake.")
+        await click(pilot, "y wake")
+        await says(pilot, "✓ woke sync_crm")
+    assert [entry["reason"] for entry in audit(path)] == ["why"]
+
+
+async def test_a_bulk_action_without_refusals_closes_and_reports_in_the_status_line(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for _ in range(6):
+        task_id = engine.spawn_task(name="sync", params=None).task_id
+        engine.cancel_task(task_id)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("asterisk", "R")
+        await says(pilot, "Type 6", "6 cancelled tasks")
+        await pilot.press("enter", "enter", "6", "enter", "enter")
+        await says(pilot, "Press y to requeue.")
+        assert rows(path, "SELECT DISTINCT state FROM tasks") == [("cancelled",)]
+        await pilot.press("y")
+        await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
+        assert text(pilot).splitlines()[-2] == " ✓ Requeued 6 tasks."
+    assert rows(path, "SELECT DISTINCT state FROM tasks") == [("pending",)]
+
+
+async def test_a_selected_row_has_one_legible_colour_and_a_refusal_the_red_of_the_theme(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.running)
+        for name in (*OURS, "solarized-dark", "solarized-light"):
+            monitor(pilot).theme = name
+            await pilot.press("v")
+            row = segments(pilot, "Tasks")
+            assert len({piece.style and piece.style.color for piece in row}) == 1, name
+            assert min(contrast(piece.style) for piece in row) >= 4.5, name
+            await pilot.press("escape")
+        await pilot.press("ctrl+p")
+        await says(pilot, "Acknowledge")
+        menu = pilot.app.screen.query_one(OptionList)
+        menu.highlighted = 0
+        row = [piece for y in (0, 1) for piece in menu.render_line(y) if piece.text.strip()]
+        assert min(contrast(piece.style) for piece in row) >= 4.5
+        await pilot.press("escape")
+        monitor(pilot).theme = "dura-safe-dark"
+        await pilot.press("x", "5")
+        engine.cancel_task(shop.running)
+        await says(pilot, "has changed since you saw it")
+        [refusal] = segments(pilot, "✗ extend lease refused")
+        assert refusal.style is not None
+        assert refusal.style.color is not None
+        red = refusal.style.color.get_truecolor(monitor(pilot).ansi_theme).hex
+        assert red == OURS["dura-safe-dark"][0].error
+
+
+async def test_the_view_around_a_dialog_follows_the_terminal_and_the_status_line(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.backed_off)
+        await pilot.press("w")
+        monitor(pilot).main.tell("news")
+        await says(pilot, "✓ news", "Wake sync_crm")
+        await pilot.resize_terminal(100, 30)
+        await until(pilot, lambda: "? help" in text(pilot).split("\n")[29])
+
+
+async def test_a_dialog_shows_one_scrollbar_however_many_of_its_parts_scroll(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task = started(engine, name="paint", params=None)
+    form = {"enum": [f"colour {number}" for number in range(30)]}
+    event = ask(engine, task, "Which?\n" * 30, form, details=dict.fromkeys(form["enum"], 1))
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        for key in ("i", "shift+tab", "r"):
+            await pilot.press(key)
+            screen = pilot.app.screen
+            scrolling = [part for part in screen.query(Widget) if part.show_vertical_scrollbar]
+            assert len(scrolling) > 1
+            assert (
+                sum(part.vertical_scrollbar in screen._compositor.visible_widgets for part in scrolling) == 1
+            )

@@ -1,0 +1,44 @@
+"""After the operator's own action, the cursor and the status line go on to what comes next."""
+
+import json
+
+from dura import DurableEngine
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address, rows
+from tui.support.harness import ask, fill, go_to, running, says, table, text, tick, until
+
+
+async def test_questions_are_answered_one_after_the_other(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    events = []
+    for order in ("o1", "o2", "o3"):
+        engine.spawn_task(name="refund", params={"order": order})
+        events.append(ask(engine, claim(engine), f"Refund {order}?", {"type": "boolean"}))
+        clock.advance(1)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", events[0])
+        assert text(pilot).splitlines()[-1].count("answer") == 1
+        await pilot.press("enter", "y", "y")
+        await until(pilot, lambda: table(pilot).keys == tuple(events[1:]))
+        await pilot.press("enter", "n", "n")
+        await until(pilot, lambda: table(pilot).keys == (events[2],))
+        assert "✓ answered" in text(pilot)
+        await pilot.press("4")
+        assert "✓ answered" not in text(pilot)
+    answers = dict(rows(path, "SELECT event_name, payload FROM events"))
+    assert [json.loads(answers[event])["answer"] for event in events if event in answers] == [True, False]
+
+
+async def test_a_row_that_outlasts_the_action_leaves_a_ghost_later(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await pilot.press("2", "x", "y")
+        await says(pilot, "✓ extended")
+        key = table(pilot).key
+        await tick(pilot, clock, 3)
+        engine.cancel_task(shop.running)
+        await until(pilot, lambda: table(pilot).ghost == key)

@@ -1,0 +1,164 @@
+"""Lists use their room: a short one has its task's page below it, and columns and names say what differs."""
+
+from datetime import timedelta
+
+import pytest
+
+from dura import DurableEngine
+from dura.base.text.display import short_id
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.tasks.tasks import TASKS
+from support.stores.claims import claim
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import (
+    Screen,
+    ask,
+    fill,
+    go_to,
+    gone,
+    monitor,
+    running,
+    says,
+    table,
+    text,
+    tick,
+    view,
+)
+
+pytestmark = pytest.mark.sqlite
+
+
+def below(pilot: Screen) -> str:
+    """What the screen shows between the line below the list's last row and the status line."""
+    lines = text(pilot).splitlines()[view(pilot).region.bottom : -2]
+    if lines and lines[0].startswith("╭─ Task ──"):
+        return "\n".join(line[1:-1].rstrip() for line in lines[1:-1])
+    return "\n".join(lines[1:]) if lines and lines[0].startswith("─ Task ──") else ""
+
+
+def step_column(pilot: Screen) -> int:
+    return [column.label for column in table(pilot).all_columns].index("STEP")
+
+
+async def test_a_short_list_has_the_page_of_its_task_below_it_and_keeps_the_keys(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.failed)
+        assert "ValueError: row 7 has no price" in below(pilot)
+        await pilot.press("tab", "k")
+        assert (view(pilot).id, table(pilot).key) == ("tasks", shop.waiting)
+        assert short_id(shop.waiting) in below(pilot)
+        assert text(pilot).splitlines()[-2].startswith(f" charge_order ord_1  {short_id(shop.waiting)}")
+        assert view(pilot).copied() == shop.waiting
+
+        await pilot.press("enter")
+        assert (view(pilot).id, view(pilot).task_id()) == ("detail", shop.waiting)
+        assert "STATE" not in text(pilot)
+        await pilot.press("escape")
+        assert short_id(shop.waiting) in below(pilot)
+        await pilot.click(offset=(30, 20))
+        await gone(pilot, "STATE")
+        assert view(pilot).id == "detail"
+
+
+async def test_the_page_makes_way_for_a_list_that_grows_but_a_frozen_list_stands_still(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    first, second = (engine.spawn_task(name="send", params=place).task_id for place in range(2))
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", second)
+        await pilot.press("p")
+        for place in range(12):
+            engine.spawn_task(name="send", params=place)
+        await pilot.press("j")
+        assert table(pilot).row_count == 2
+        assert short_id(first) in below(pilot)
+        await pilot.press("p")
+        await says(pilot, "1 to 14 of 14")
+        await gone(pilot, "enqueued")
+        assert monitor(pilot).main.want().task_id is None
+
+
+async def test_an_approver_sees_the_details_of_the_selected_question(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for reason in ("damaged", "too late"):
+        engine.spawn_task(name="refund", params=None)
+        ask(engine, claim(engine), "Refund?", {"type": "boolean"}, details={"reason": reason})
+        clock.advance(1)
+    async with running(path, clock) as pilot:
+        await pilot.press("8")
+        assert '"reason": "damaged"' in below(pilot)
+        await pilot.press("j")
+        assert '"reason": "too late"' in below(pilot)
+
+
+async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_what_hangs(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.spawn_task(name="label", params=None)
+    engine.complete_run(run_id=claim(engine).run_id, result=None)
+    for pause in (1, 3 * 3600, 0):
+        engine.spawn_task(name="label", params=None)
+        claim(engine, timeout_secs=86_400)
+        clock.advance(pause)
+    async with running(path, clock) as pilot:
+        await pilot.press("2")
+        await says(pilot, "EXPIRES IN")
+        assert "AT EXPIRY" not in text(pilot)
+        hangs = [("hangs", "bold red") in row.cells[step_column(pilot)] for row in table(pilot).rows.values()]
+        assert hangs == [True, True, False]
+        engine.spawn_task(name="fragile", params=None, max_reclaims=0)
+        claim(engine)
+        await tick(pilot, clock, 1)
+        await says(pilot, "AT EXPIRY", "fails", "runs again")
+
+
+async def test_a_task_in_backoff_is_retrying_on_the_screen_and_sleeping_for_filters_and_pipes(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await pilot.press("4")
+        view(pilot).set_filter("state:sleeping")
+        await says(pilot, "1 to 3 of 3", "↻ retrying")
+        snapshot, task = view(pilot).snapshot, table(pilot).records[shop.backed_off]
+    assert snapshot is not None
+    assert plain(TASKS.cells(task, CellContext(snapshot, full_ids=True))[0]) == "◐ sleeping"
+
+
+async def test_names_that_are_cut_keep_the_part_that_differs(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    ends = ("load_cover", "send_digest", "tidy_index")
+    for end in ends:
+        name = f"bookshelf.services.background.of_the_night.tasks.{end}"
+        engine.spawn_task(name=name, params={"book": 7}, available_after=timedelta(hours=1))
+    async with running(path, clock) as pilot:
+        for key in "34":
+            await pilot.press(key)
+            rows = "\n".join(text(pilot).splitlines()[table(pilot).region.y + 1 :][:3])
+            assert all(end in rows for end in ends), rows
+
+
+@pytest.mark.parametrize("key", ["2", "3"], ids=["leases", "sleeping"])
+async def test_a_bar_drains_until_the_deadline_and_moves_no_column(path, engine, clock, key) -> None:
+    engine.spawn_task(name="load", params=None)
+    claim(engine, timeout_secs=121)
+    engine.spawn_task(name="load", params=None, available_after=timedelta(seconds=121))
+    async with running(path, clock, size=(150, 24)) as pilot:
+        await pilot.press(key)
+        header = text(pilot).splitlines()[table(pilot).region.y]
+        for seconds, shown in (
+            (0, "2m 01s  ━━━━━━━━━━"),
+            (67, "54s     ━━━━╸·····"),
+            (53, "1s      ╸·········"),
+            (3, "overdue 2s"),
+        ):
+            await tick(pilot, clock, seconds)
+            await says(pilot, f"\n {shown:<19}")
+            assert text(pilot).splitlines()[table(pilot).region.y] == header

@@ -1,0 +1,592 @@
+"""What the monitor's views have to show of a store from `storm`, asked in SQL: by widget, the lines with digits."""
+
+import os
+from collections import Counter
+from datetime import datetime, timedelta
+from itertools import pairwise
+from typing import Any, Final
+
+from dura.base.clock import to_text
+from dura.base.states import TERMINAL, State
+from dura.base.text.display import plural, size
+from dura.monitor.format.cells import GLYPHS
+from dura.monitor.format.format_values import NOTHING, ago, at_least, compact, countdown, rate
+from dura.parsing.durations import duration
+from support.stores.stores import Address, plain
+
+Lines = dict[str, list[str]]
+
+
+class Store:
+    """Asks the file in SQL, and writes the answers as the monitor writes counts and times."""
+
+    def __init__(self, path: Address, now: datetime) -> None:
+        self.path, self.now = path, now
+
+    def all(self, sql: str, *values: Any) -> list[tuple[Any, ...]]:
+        with plain(self.path) as connection:
+            return connection.execute(sql, values).fetchall()
+
+    def one(self, sql: str, *values: Any) -> Any:
+        return self.all(sql, *values)[0][0]
+
+    def tasks(self, where: str = "TRUE") -> int:
+        return int(self.one(f"SELECT count(*) FROM tasks WHERE {where}"))
+
+    def named(self, task_id: str) -> str:
+        return f"{self.one('SELECT task_name FROM tasks WHERE task_id = ?', task_id)} {task_id[-8:]}"
+
+    def before(self, seconds: float) -> str:
+        return to_text(self.now - timedelta(seconds=seconds))
+
+    def ago(self, moment: str | None, now: str | None = None) -> str:
+        return ago(
+            datetime.fromisoformat(moment) if moment else None,
+            datetime.fromisoformat(now) if now else self.now,
+        )
+
+    def left(self, moment: str) -> str:
+        return countdown(None if moment.startswith("9999") else datetime.fromisoformat(moment), self.now)
+
+    def per_minute(self, ends: str) -> Counter[str]:
+        """How many a minute of each key, in the last minute if there were more than ten in five minutes, or as far back as the latest 2,000 reach. `ends` finds keys and times."""
+        latest = self.all(
+            f"SELECT at FROM ({ends}) WHERE at >= ? ORDER BY at DESC LIMIT 2000", self.before(3600)
+        )
+        period = 300.0
+        if len(latest) == 2000:
+            period = min(max((self.now - datetime.fromisoformat(latest[-1][0])).total_seconds(), 1.0), period)
+        found = self.all(f"SELECT key, count(*) FROM ({ends}) WHERE at >= ? GROUP BY 1", self.before(period))
+        minute = Counter(
+            key for (key,) in self.all(f"SELECT key FROM ({ends}) WHERE at > ?", self.before(60))
+        )
+        return Counter(
+            {key: minute[key] if count > 10 and period >= 60 else count * 60 / period for key, count in found}
+        )
+
+
+# --- what the views have to show -------------------------------------------------------------------------------------
+
+FAILED: Final = """
+    SELECT json_extract(r.failure_reason, '$.type') AS error, json_extract(r.failure_reason, '$.message') AS message, r.failed_at,
+           r.run_id, t.task_name AS name, t.state = 'failed' AND t.last_attempt_run = r.run_id AS is_last
+    FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'failed'
+"""
+
+BURST: Final = """
+    WITH found AS (
+             SELECT *, lag(failed_at) OVER (ORDER BY failed_at) AS earlier FROM ({}) WHERE error = ?),
+         burst AS (
+             SELECT * FROM found WHERE failed_at >= (
+                 SELECT max(failed_at) FROM found WHERE earlier IS NULL OR julianday(failed_at) - julianday(earlier) > 300 / 86400.0))
+    SELECT min(failed_at), max(failed_at), sum(is_last), count(*), group_concat(DISTINCT name), count(DISTINCT message),
+           (SELECT message FROM burst ORDER BY failed_at DESC, run_id DESC LIMIT 1), (SELECT count(*) FROM found)
+    FROM burst
+"""
+"""Of the attempts that a query finds, the latest that failed with an error, each less than five minutes after the one before."""
+
+
+def tabs(store: Store) -> str:
+    count = store.tasks("state = 'failed'")
+    failed = count if count < 1_000 else f"{count // 1_000}k" if count < 100_000 else f".{count // 100_000}M"
+    asked = store.one("SELECT count(question) FROM waits")
+    return (
+        "1 Overview 2 Leases 3 Sleeping 4 Tasks 5 Events 6 State "
+        f"7 Failures ({failed}) 8 Approvals ({asked}) 9 Workers 0 Queues a Audit h Schedules"
+    )
+
+
+def overview(store: Store) -> Lines:
+    problems, changes = _failing(store)
+    paused = store.one("SELECT paused_at FROM dura_queues WHERE paused_at IS NOT NULL")
+    waiting = store.tasks("state = 'pending' AND queue = 'images'")
+    asked = store.one("SELECT min(asked_at) FROM waits WHERE question IS NOT NULL")
+    for action, target, at in store.all("SELECT action, target, at FROM dura_audit ORDER BY entry_id"):
+        what = "paused images, because disk" if action == "pause" else f"requeued {store.named(target)}"
+        changes.append(f"{store.ago(at)} ann {what}")
+    in_state = ", ".join([f"sum(state = '{state}')" for state in State])
+    names = store.all(f"SELECT queue, task_name, {in_state} FROM tasks GROUP BY 1, 2")
+    names += store.all(f"SELECT 'all', '', {in_state} FROM tasks")
+    due = store.all(
+        """
+        SELECT r.claim_expires_at, t.task_name FROM runs r JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'running' ORDER BY r.claim_expires_at LIMIT 20
+        """
+    )
+    problems += [
+        f"queue images is paused; {waiting:,} tasks wait",
+        f"queue images is paused; {waiting:,} tasks wait (ann, {store.ago(paused)} ago: disk)",
+        "2 questions wait for an answer",
+        f"2 questions wait for an answer (the oldest was asked {store.ago(asked)} ago)",
+    ]
+    return {
+        "problems": problems,
+        "Chart": chart(store, "10 minutes"),
+        "due": [f"{store.left(expires)} ● {name} {NOTHING} lease ends" for expires, name in due],
+        "names": [
+            " ".join(
+                filter(
+                    None, [queue, name, *(compact(count) for count in counts if count), *_times(store, name)]
+                )
+            )
+            for queue, name, *counts in names
+        ]
+        + [f"QUEUE NAME {' '.join(State).upper()} WAITED P50/P95 RAN P50/P95"],
+        "changes": changes,
+    }
+
+
+def _times(store: Store, name: str) -> list[str]:
+    """The median and the 95th percentile of how long the tasks of the last ten minutes waited, and ran."""
+    found = store.all(
+        """
+        SELECT julianday(r.started_at) - julianday(r.available_at), julianday(t.terminal_at) - julianday(r.started_at)
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run
+        WHERE t.state = 'completed' AND t.task_name = ? AND t.terminal_at >= ?
+        """,
+        name,
+        store.before(600),
+    )
+    return [
+        " / ".join(duration(round(days[int(len(days) * share)] * 86_400, 2)) for share in (0.5, 0.95))
+        for days in map(sorted, zip(*found, strict=True))
+    ]
+
+
+def _failing(store: Store) -> tuple[list[str], list[str]]:
+    """The lines about what has failed and what is retried, and those about errors that are new."""
+    problems, new = [], []
+    for (error,) in store.all(f"SELECT DISTINCT error FROM ({FAILED})"):
+        [(since, _, _, attempts, names, _, _, all_attempts)] = store.all(BURST.format(FAILED), error)
+        if attempts == all_attempts:
+            new.append(f"{store.ago(since)} first {error} of {names}")
+    for (error,) in store.all(f"SELECT DISTINCT error FROM ({_open(store)})"):
+        of_error = f"FROM ({_open(store)}) WHERE error = ?"
+        [(since, latest, tasks, names, messages)] = store.all(
+            f"SELECT min(failed_at), max(failed_at), count(*), group_concat(DISTINCT name), count(DISTINCT message) {of_error}",
+            error,
+        )
+        message = store.one(f"SELECT message {of_error} ORDER BY failed_at DESC, run_id DESC", error)
+        is_bound = _is_cut(store)
+        [(began, _, in_burst, *_)] = store.all(BURST.format(FAILED), error)
+        # The counters have the whole burst, if it began within the last day.
+        if is_bound and in_burst > tasks and began >= store.before(86_400):
+            since, tasks = began, in_burst
+            is_bound = tasks < store.one(f"SELECT sum(is_last) FROM ({FAILED}) WHERE error = ?", error)
+        many = f"{names} {'at least ' * is_bound}{tasks:,} tasks failed"
+        lasted = store.ago(since)
+        said = f"{error}: {message}" if messages == 1 else f"{error}, most recently {message}"
+        if latest <= store.before(60):
+            lasted = f"{store.ago(since, latest)}, the last {store.ago(latest)} ago"
+        if tasks == 1:
+            problems.append(f"{names} failed {store.ago(latest)} ago: {said}")
+        else:
+            problems += [f"{many}: {said}", f"{many}: {said} (within {lasted})"]
+    [(tasks, since, latest, names)] = store.all(
+        f"SELECT count(*), min(failed_at), max(failed_at), group_concat(DISTINCT name) FROM ({_older(store)})"
+    )
+    ages = " to ".join(dict.fromkeys((store.ago(since), store.ago(latest))))
+    said = store.one(f"SELECT error || ': ' || message FROM ({_older(store)})")
+    problems.append(
+        f"{names} {'at least ' * (tasks == 500)}{tasks} tasks failed {ages} ago, and are not acknowledged: {said}"
+    )
+    return [*problems, *_retried(store)], new
+
+
+def _retried(store: Store) -> list[str]:
+    """The lines about the names whose live tasks have only failed, as far as the latest 500 failed attempts tell."""
+    latest = f"SELECT run_id FROM ({FAILED}) WHERE failed_at >= '{store.before(86_400)}' ORDER BY failed_at DESC LIMIT 500"
+    is_cut = store.one(f"SELECT count(*) = 500 FROM ({latest})")
+    retried = f"""
+        SELECT f.*, (SELECT min(failed_at) FROM runs WHERE task_id = t.task_id) AS first_at
+        FROM ({FAILED}) f JOIN runs x ON x.run_id = f.run_id JOIN tasks t ON t.task_id = x.task_id
+        WHERE f.run_id IN ({latest}) AND t.terminal_at IS NULL AND t.attempts = x.attempt + 1
+    """
+    lines = []
+    for name, tasks, first_at in store.all(
+        f"SELECT name, count(*), min(first_at) FROM ({retried}) GROUP BY 1"
+    ):
+        error = store.one(
+            f"SELECT error || ': ' || message FROM ({retried}) WHERE name = ? ORDER BY failed_at DESC", name
+        )
+        is_bound = is_cut and tasks < store.tasks(f"task_name = '{name}' AND terminal_at IS NULL")
+        many = f"{'at least ' * is_bound}{tasks:,} tasks"
+        lines.append(
+            f"{name} is failing in {many}, the oldest for {'at least ' * is_bound}{store.ago(first_at)}: {error}"
+        )
+    return lines
+
+
+def _open(store: Store) -> str:
+    """The last attempts of the latest 2,000 tasks that have failed within a day, and of other kinds."""
+    of_day = f"SELECT * FROM ({FAILED}) WHERE is_last AND failed_at >= '{store.before(86_400)}'"
+    return f"""
+        WITH latest AS ({of_day} ORDER BY failed_at DESC LIMIT 2000)
+        SELECT * FROM latest UNION ALL {of_day} AND (error, name) NOT IN (SELECT error, name FROM latest)
+    """
+
+
+def _older(store: Store) -> str:
+    return f"SELECT * FROM ({FAILED}) WHERE is_last AND failed_at < '{store.before(86_400)}' ORDER BY failed_at DESC LIMIT 500"
+
+
+def _is_cut(store: Store) -> bool:
+    return bool(store.one(f"SELECT count(*) >= 2000 FROM ({_open(store)})"))
+
+
+PERIODS: Final = {
+    "10 minutes": (60, 10, "5 minutes", "10m"), "1 hour": (60, 60, "30 minutes", "1h"), "24 hours": (24, 3600, "12 hours", "1d"),
+}  # fmt: skip
+"""In how many parts the overview counts, how many seconds each has, half of the period, and its short name."""
+
+
+def chart(store: Store, period: str) -> list[str]:
+    """The numbers of the overview's chart. The parts of a day are whole hours."""
+    parts, seconds, half, short = PERIODS[period]
+    ends = [store.before(part * seconds) for part in range(parts + 1)]
+    if seconds == 3600:
+        ends[1:] = [f"{end[:13]}:00:00.000000+00:00" for end in ends[:-1]]
+    done, failed = (
+        [
+            store.one(f"SELECT count(*) FROM {ended} > ? AND {ended.split()[-1]} <= ?", *part[::-1])
+            for part in pairwise(ends)
+        ]
+        for ended in (
+            "tasks WHERE state = 'completed' AND terminal_at",
+            "runs WHERE state = 'failed' AND failed_at",
+        )
+    )
+    most = max(map(sum, zip(done, failed, strict=True)))
+    bar = {10: "10s", 60: "1m", 3600: "1h"}[seconds]
+    return [
+        f"Throughput {compact(sum(done))} done {compact(sum(failed))} failed attempts in {short}",
+        f"{compact(most)} in {bar}", "0", f"{period} ago {half} ago now",
+    ]  # fmt: skip
+
+
+def leases(store: Store) -> Lines:
+    found = store.all(
+        """
+        SELECT r.claim_expires_at, t.task_name, t.task_id, t.queue, r.started_at, r.attempt, r.reclaims, r.claimed_by
+        FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'running' ORDER BY r.claim_expires_at LIMIT 500
+        """
+    )
+    more, running = "", store.tasks("state = 'running'")
+    if running > 500:
+        more = f"first 500 of {running:,} "
+    # RUN and CRASHES are hidden, since they would be the same in every row.
+    assert {(attempt, lost) for *_, attempt, lost, _ in found} == {(1, 0)}
+    return {
+        "LiveTable": [
+            f"{store.left(expires)} {name} {task_id[-8:]} {queue} {store.ago(started)} {worker}"
+            for expires, name, task_id, queue, started, _, _, worker in found
+        ],
+        "status": [f"{more}{found[0][1]} {found[0][2][-8:]} worker {found[0][7]}"],
+    }
+
+
+def sleeping(store: Store) -> Lines:
+    found = store.all(
+        """
+        SELECT r.available_at, r.sleep_cause, t.task_name, t.task_id, t.queue, r.attempt, w.event_name, w.step_name,
+               w.question ->> 'question', t.max_attempts
+        FROM runs r JOIN tasks t ON t.task_id = r.task_id LEFT JOIN waits w ON w.run_id = r.run_id
+        WHERE r.state = 'sleeping' ORDER BY r.available_at, r.rowid LIMIT 500
+        """
+    )
+    lines, retries = [], []
+    for due, cause, name, task_id, queue, attempt, event, step, question, limit in found:
+        run, which = (
+            (f"{attempt}/{limit}", f"attempt {attempt} of {limit}")
+            if limit
+            else (attempt, f"attempt {attempt}")
+        )
+        error = _in_attempt(_latest_error(store, task_id) or "", attempt - 1)
+        retries.append(f"{which} " if cause == "backoff" else "")
+        what = (
+            {
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} attempt {run}; {error}",
+                "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
+            }.get(cause)
+            or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
+        )
+        lines.append(f"{store.left(due)} {what}")
+    asleep = store.tasks("state = 'sleeping'")
+    due = datetime.fromisoformat(found[0][0])
+    more = f"first 500 of {asleep:,} " if asleep > 500 else ""
+    return {
+        "LiveTable": lines,
+        "status": [f"{more}{found[0][2]} {found[0][3][-8:]} {retries[0]}due {due:%Y-%m-%d %H:%M:%S} UTC"],
+    }
+
+
+def _in_attempt(error: str, attempt: int) -> str:
+    return error.replace(":", f" in attempt {attempt}:", 1)
+
+
+def _latest_error(store: Store, task_id: str) -> str | None:
+    return store.one(
+        "SELECT (SELECT (failure_reason ->> 'type') || ': ' || (failure_reason ->> 'message') FROM runs "
+        "WHERE task_id = ? AND state = 'failed' ORDER BY attempt DESC LIMIT 1)",
+        task_id,
+    )
+
+
+def tasks(store: Store) -> Lines:
+    found = store.all(
+        """
+        SELECT t.state, t.task_name, t.task_id, t.queue, r.priority, t.attempts, t.max_attempts, t.enqueue_at, t.first_started_at, t.terminal_at, r.sleep_cause,
+               COALESCE(r.claim_expires_at, r.available_at),
+               (SELECT (f.failure_reason ->> 'type') || ': ' || (f.failure_reason ->> 'message') FROM runs f
+                WHERE f.task_id = t.task_id AND f.state = 'failed' ORDER BY f.attempt DESC LIMIT 1)
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run ORDER BY t.rowid DESC LIMIT 200
+        """
+    )
+    lines = []
+    for (
+        state,
+        name,
+        task_id,
+        queue,
+        priority,
+        attempts,
+        limit,
+        spawned,
+        started,
+        ended,
+        cause,
+        due,
+        error,
+    ) in found:
+        then = "queue paused" if queue == "images" else "awaits a worker"
+        if ended:
+            then = f"ended {store.ago(ended).split()[0]} ago"
+        if state == "completed":
+            then = f"took {duration((datetime.fromisoformat(ended) - datetime.fromisoformat(started)).total_seconds())}"
+        if state == "failed":
+            then, error = error, None
+        if state == "running":
+            then = f"lease: {store.left(due)} left"
+        elif state == "sleeping" and cause == "event":
+            then = store.one(
+                "SELECT COALESCE('asks ' || (question ->> 'question'), 'awaits ' || event_name) FROM waits WHERE task_id = ?",
+                task_id,
+            )
+        elif state == "sleeping" and queue != "images" and cause == "backoff":
+            then, error = f"{_in_attempt(error, attempts - 1)}; next in {store.left(due)}", None
+        elif state == "sleeping" and queue != "images":
+            then = f"starts in {store.left(due)}"
+        if error and error not in then:
+            then += f" earlier: {error}"
+        of = f"/{limit}" if limit else ""
+        rank = f" {priority}" if any(row[4] != priority for row in found) else ""
+        word = "↻ retrying" if (state, cause) == ("sleeping", "backoff") else f"{GLYPHS[state]} {state}"
+        line = (
+            f"{word} {name} {task_id[-8:]} {queue}{rank} {attempts}{of} {NOTHING} {then} {store.ago(spawned)}"
+        )
+        lines.append(line.strip())
+    counts = {each: store.tasks(f"state = '{each}'") for each in ("pending", "running", "sleeping", "failed")}
+    totals = " ".join(f"{GLYPHS[each]} {compact(count)} {each}" for each, count in counts.items())
+    return {
+        "caption": [f"1 to 200 of {store.tasks():,} newest first {totals}"],
+        "LiveTable": lines,
+        "status": [f"{found[0][1]} {found[0][2][-8:]}"],
+    }
+
+
+def events(store: Store) -> Lines:
+    waiting = store.all(
+        """
+        SELECT t.task_name, t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id
+        WHERE w.event_name = 'hotel.answered' ORDER BY w.rowid
+        """
+    )
+    emitted = store.all("SELECT event_name, payload, emitted_at FROM events ORDER BY rowid DESC")
+    return {
+        "LiveTable": [
+            f"◆ awaited hotel.answered {plural(len(waiting), 'run')} wait {NOTHING}",
+            *(f"{name} {task_id[-8:]} step reply {NOTHING}" for name, task_id in waiting),
+            *(f"✓ emitted {name} {payload} {store.ago(at)} ago a program" for name, payload, at in emitted),
+        ]
+    }
+
+
+def state(store: Store) -> Lines:
+    [(count, latest)] = store.all("SELECT count(*), max(updated_at) FROM state WHERE namespace = 'feeds'")
+    keys = store.all("SELECT key, value, updated_at FROM state WHERE namespace = 'feeds' ORDER BY key")
+    return {
+        "state-namespaces": [f"feeds {count} {store.ago(latest)}"],
+        "state-keys": [f"{key} {value} {len(value)} B {store.ago(at)}" for key, value, at in keys],
+        "status": [f"feeds: {count} keys"],
+    }  # fmt: skip
+
+
+def failures(store: Store) -> Lines:
+    groups = store.all(
+        f"""
+        SELECT error, sum(is_last), count(*), max(failed_at), group_concat(DISTINCT name) FROM ({FAILED})
+        GROUP BY error ORDER BY 2 DESC, 3 DESC
+        """
+    )
+    latest = f"SELECT message FROM ({FAILED}) WHERE error = ? ORDER BY is_last DESC, failed_at DESC, run_id DESC LIMIT 1"
+    failed, attempts = (
+        plural(store.tasks("state = 'failed'"), "failed task"),
+        sum(group[2] for group in groups),
+    )
+    oldest = store.one("SELECT min(failed_at) FROM runs WHERE state = 'failed'")
+    read = f"SELECT * FROM ({FAILED}) ORDER BY failed_at DESC LIMIT 500"
+    seen = dict(store.all(f"SELECT error, count(*) FROM ({read}) GROUP BY error"))
+    first, of_first, tried, _, whose = groups[0]
+    retried = store.one(
+        f"""
+        SELECT count(*) FROM ({read}) f JOIN runs x ON x.run_id = f.run_id JOIN tasks t ON t.task_id = x.task_id
+        WHERE f.error = ? AND t.terminal_at IS NULL AND t.attempts = x.attempt + 1
+        """,
+        first,
+    )
+    retrying = f"{'≥' * (tried > 500)}{retried} retrying, " * bool(retried)
+    return {
+        "caption": [
+            f"{failed} by error {plural(attempts, 'failed attempt')}, the oldest {store.ago(oldest)} ago"
+        ],
+        "LiveTable": [
+            f"{'past' if not tasks and seen.get(error) == attempts else compact(tasks)} "
+            f"{compact(attempts)} {error} {names} {store.ago(at)} "
+            f"{'latest: ' * (not tasks and error not in seen)}{store.one(latest, error)}"
+            for error, tasks, attempts, at, names in groups
+        ],
+        "status": [f"{whose}: {of_first:,} tasks failed, {retrying}{tried:,} failed attempts"],
+    }
+
+
+def approvals(store: Store) -> Lines:
+    found = store.all(
+        """
+        SELECT w.question ->> 'question', w.event_name, t.task_name, t.task_id, w.step_name, t.queue, COALESCE(w.asked_at, t.enqueue_at)
+        FROM waits w JOIN tasks t ON t.task_id = w.task_id ORDER BY w.question IS NULL, w.run_id
+        """
+    )
+    lines = []
+    for question, event, name, task_id, step, queue, since in found:
+        what, params = (f"? {question}", "") if question else (event, " null")
+        lines.append(f"no deadline {what} {name} {task_id[-8:]} {step} {queue} {store.ago(since)}{params}")
+    asked = sum(question is not None for question, *_ in found)
+    return {
+        "caption": [f"{asked} open questions {len(found) - asked:,} waits for an event"],
+        "LiveTable": lines,
+        "status": [
+            f"{found[0][2]} {found[0][3][-8:]} step ask, asked {store.ago(found[0][6])} ago, never expires"
+        ],
+    }
+
+
+def workers(store: Store) -> Lines:
+    ended = {
+        state: f"SELECT claimed_by AS key, {state}_at AS at FROM runs WHERE state = '{state}'"
+        for state in ("completed", "failed")
+    }
+    rates = sum(map(store.per_minute, ended.values()), Counter[str]())
+    hour = {
+        state: store.all(
+            f"SELECT key FROM ({found}) WHERE at >= ? ORDER BY at DESC LIMIT 2000", store.before(3600)
+        )
+        for state, found in ended.items()
+    }
+    cut = max(map(len, hour.values())) == 2000
+    held = store.all(
+        """
+        SELECT r.claimed_by, t.task_name, t.task_id, r.claim_expires_at, r.started_at FROM runs r JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'running' ORDER BY r.claim_expires_at LIMIT 2000
+        """
+    )
+    lines = []
+    for worker in ("ada", "ben", "cleo", "dora"):
+        runs = [run for run in held if run[0] == worker]
+        counts = [at_least(compact(found.count((worker,))), cut) for found in hour.values()]
+        last = store.one(f"SELECT max(at) FROM ({' UNION ALL '.join(ended.values())}) WHERE key = ?", worker)
+        last = max([last, *(started for *_, started in runs)])
+        holds = at_least(compact(len(runs)), len(held) == 2000)
+        lines.append(
+            " ".join(
+                [
+                    worker,
+                    "? unknown",
+                    holds,
+                    *(store.left(runs[0][3]) for _ in runs[:1]),
+                    rate(rates[worker]),
+                    *counts,
+                    store.ago(last),
+                    *(run[1] for run in runs[:1]),
+                ]
+            )
+        )
+        lines += [
+            f"● {name} {task_id[-8:]} {store.left(expires)} {store.ago(started)}"
+            for _, name, task_id, expires, started in runs[:5]
+        ]
+    caption = f"4 workers 4 unknown {at_least(plural(len(held), 'lease'), len(held) == 2000)} {rate(sum(rates.values()))} runs per minute"
+    file, log = os.stat(store.path).st_size, os.stat(f"{store.path}-wal").st_size
+    return {
+        "caption": [f"{caption}{' counting only the latest runs' if cut else ''}"],
+        "LiveTable": lines,
+        "file": [f"file {size(file)} wal {size(log)}"],
+    }
+
+
+def queues(store: Store) -> Lines:
+    spawned = store.per_minute("SELECT queue AS key, enqueue_at AS at FROM tasks")
+    ended = sum(
+        (
+            store.per_minute(f"SELECT queue AS key, terminal_at AS at FROM tasks WHERE state = '{state}'")
+            for state in TERMINAL
+        ),
+        Counter[str](),
+    )
+    found = store.all(
+        f"""
+        SELECT t.queue, min(CASE WHEN t.state = 'pending' THEN r.available_at END), {", ".join(f"sum(t.state = '{state}')" for state in State)}
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run GROUP BY 1 ORDER BY 1
+        """
+    )
+    lines = []
+    for queue, oldest, *counts in found:
+        come, go, ready = spawned[queue], ended[queue], counts[0]
+        drains = (
+            "‖ paused" if queue == "images" else "busy" if counts[1] else "none due" if counts[2] else "empty"
+        )
+        if ready and queue != "images":
+            drains = (
+                f"~{duration(float(int(ready / (go - come) * 60) or 1))}"
+                if go > come
+                else "grows"
+                if come > go
+                else "busy"
+                if go or counts[1]
+                else "not moving"
+            )
+        words = [queue, compact(ready), store.ago(oldest), rate(come), rate(go), drains]
+        lines.append(" ".join(word for word in (*words, *map(compact, counts)) if word != "0"))
+    in_bar = ", ".join(f"sum(state = '{state}')" for state in ("pending", "running", "sleeping", "failed"))
+    names = [
+        " ".join([queue, name, *(str(count) for count in (*counts, sum(counts)) if count)])
+        for queue, name, *counts in store.all(f"SELECT queue, task_name, {in_bar} FROM tasks GROUP BY 1, 2")
+    ]
+    waiting = store.tasks("queue = 'images'")
+    status = [f"queue images: {waiting:,} live, 0 ended, 0 of them failed"]
+    return {"LiveTable": lines, "queue-names": names, "status": status}
+
+
+def audit(store: Store) -> Lines:
+    found = store.all(
+        "SELECT at, action, target, before, after, reason FROM dura_audit ORDER BY entry_id DESC"
+    )
+    lines = []
+    for at, action, target, before, after, reason in found:
+        what = f"queue {target}" if action == "pause" else store.named(target)
+        lines.append(f"{at[11:19]} {action} {what} {before} → {after} ann {reason or ''}".strip())
+    at, action, target, *_, reason = found[0]
+    return {
+        "caption": [f"{len(found)} entries"],
+        "LiveTable": lines,
+        "status": [f"because {reason} {at[:19].replace('T', ' ')} UTC {action} {target} by ann"],
+    }

@@ -1,0 +1,67 @@
+"""The list of schedules, and its actions."""
+
+import pytest
+
+from dura import Dura, DurableEngine, Monitor
+from dura.records import Want
+from dura_tui.widgets.title_and_footer import tabs
+from support.processes.scheduling import scheduled
+from support.stores.clocks import ManualClock
+from support.stores.stores import Address
+from tui.support.harness import go_to, running, says, table, until
+
+pytestmark = pytest.mark.server_screen
+
+
+def test_the_tab_of_schedules_is_dimmed_until_a_store_has_some(path: Address, engine: DurableEngine) -> None:
+    def offered() -> list[str]:
+        with Monitor(path) as monitor:
+            snapshot = monitor.snapshot(Want(waiting=True))
+        return [tab.name for tab in tabs(snapshot) if not tab.is_empty]
+
+    assert "schedules" not in offered()
+    scheduled(engine)
+    assert "schedules" in offered()
+
+
+async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    scheduled(engine)
+    engine.spawn_task(name="report", params=None)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "h", "nightly")
+        await says(pilot, "every day at 02:00 (Europe/Berlin)", "1h", "none yet")
+        await says(
+            pilot,
+            "due 2026-01-01 01:00:00, 2026-01-02 01:00:00, 2026-01-03 01:00:00 UTC",
+            "0 2 * * * Europe/Berlin",
+        )
+        for key, question, then in (
+            ("z", "y pause", "‖ paused"),
+            ("Z", "y resume", "z pause"),
+            ("N", "y run", "pending 0s ago"),
+        ):
+            await pilot.press(key)
+            await says(pilot, question)
+            await pilot.press("y")
+            await says(pilot, then)
+        await pilot.press("enter")
+        await says(pilot, "schedule:nightly@")
+        await until(pilot, lambda: len(table(pilot).keys) == 1)
+
+
+async def test_the_filter_finds_an_added_schedule_beyond_those_that_are_listed(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    app = Dura(path)
+    app.use(engine)
+    digest = app.task(name="digest")(lambda: None)
+    with app.transaction():
+        for number in range(201):
+            app.add_schedule(f"customer:{number:03}", 60, digest)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "h", "customer:000")
+        await says(pilot, "the first 200; use a filter to find the others")
+        await pilot.press("/", *"200", "enter")
+        await says(pilot, "customer:200", "1 match")
