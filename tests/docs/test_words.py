@@ -2,11 +2,15 @@
 
 import ast
 import re
+import threading
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+import dura
 from docs.support.pages import DOCS, PAGES, ROOT
+from dura import Context, Dura
 from dura.base.states import SleepCause, State
 
 pytestmark = pytest.mark.core
@@ -39,7 +43,9 @@ def test_the_map_has_the_folders_that_exist() -> None:
     for package, part in zip(("dura", "dura_tui"), drawn.split("src/dura_tui/"), strict=True):
         top = ROOT / "src" / package
         folders = {
-            file.parent.name for pattern in ("*/", "*/*/") for file in top.glob(f"{pattern}__init__.py")
+            file.parent.name
+            for pattern in ("*/", "*/*/", "app/*/*/")
+            for file in top.glob(f"{pattern}__init__.py")
         }
         assert set(re.findall(r" (\w+)/", part)) == folders
 
@@ -48,6 +54,30 @@ def test_architecture_names_functions_that_exist() -> None:
     named = re.findall(r"`(\w+/[\w/]+\.py)::([\w.]+)`", (DOCS / "architecture.md").read_text("utf-8"))
     assert len(named) > 10
     assert [f"{path}::{name}" for path, name in named if name not in definitions(ROOT / "src" / path)] == []
+
+
+def test_a_task_takes_the_path_that_architecture_shows(tmp_path) -> None:
+    path = (DOCS / "architecture.md").read_text("utf-8").split("## The path of a task")[1].split("## ")[0]
+    app, called = Dura(tmp_path / "store.db"), set()
+
+    @app.task
+    def job(ctx: Context) -> int:
+        return ctx.step("count", int)
+
+    def note(frame, *_):
+        called.add((Path(frame.f_code.co_filename), frame.f_code.co_qualname))
+
+    threading.setprofile_all_threads(note)
+    try:
+        with closing(app.engine), app.workers(1):
+            job.spawn().result(60)
+    finally:
+        threading.setprofile_all_threads(None)
+    named = [
+        (Path(dura.__file__).parent / file, name) for file, name in re.findall(r"`dura/(\S+)::(\S+)`", path)
+    ]
+    assert len(named) == 10
+    assert [each for each in named if each not in called] == []
 
 
 @pytest.mark.parametrize("page", ["docs/architecture.md", "CONTRIBUTING.md", "AGENTS.md"])

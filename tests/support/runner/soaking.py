@@ -48,7 +48,7 @@ class Part(NamedTuple):
 PARTS: Final = (
     *(
         Part(
-            name + where,
+            Path(file).stem.removeprefix("test_") + where,
             percent,
             f"-n {{processes}} {flag} tests/simulations/{file}::{test}",
             "seeds",
