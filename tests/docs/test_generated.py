@@ -29,7 +29,7 @@ def script(path: str) -> ModuleType:
 
 
 def test_table_of_keys_is_current() -> None:
-    keys = script("dura_tui/settings/keys.py")
+    keys = script("keys.py")
     assert keys.BEGIN in MONITOR
     assert keys.with_table(MONITOR) == MONITOR, "run `make reference`"
 

@@ -36,7 +36,7 @@ def test_every_export_is_on_a_page(module: str) -> None:
     assert [name for name in exports.__all__ if (name, id(getattr(exports, name))) not in listed] == []
 
 
-@pytest.mark.parametrize("file", ["django/__init__.py", "pydantic_ai.py"])
+@pytest.mark.parametrize("file", ["django/__init__.py", "pydantic_ai/__init__.py"])
 def test_every_export_of_an_integration_is_on_a_page(file: str) -> None:
     body = ast.parse((SOURCE / "contrib" / file).read_text("utf-8")).body
     [exports] = [node.value for node in body if ast.unparse(node).startswith("__all__ =")]

@@ -31,8 +31,8 @@ from dura.base.reserved_names import RATE_STEP
 from dura.db.backend import PATIENCE
 from dura.engine import DurableEngine
 from dura.errors import DamagedValue, StoreError
-from dura.store.maintenance import cleanup
-from dura.store.maintenance.cleanup import PoolCleanup, pool_cleanup
+from dura.store.maintenance import delete_expired
+from dura.store.maintenance.delete_expired import PoolCleanup, pool_cleanup
 from dura.store.maintenance.retention import Cutoffs, cutoff_of, stored_rules
 from dura.store.scheduling import rate_limits
 from dura.store.scheduling.rate_limits import Head
@@ -85,7 +85,7 @@ class Cleaner:
         propagates, so that the pool reports it.
         """
         database = self._engine.database
-        until = database.read(cleanup.leased_until)
+        until = database.read(delete_expired.leased_until)
         now = database.now()
         # Ignore a lease that ends implausibly far in the future: it was taken before the clock was set
         # back.
@@ -103,12 +103,12 @@ class Cleaner:
         """Whether there is anything to delete. This only reads, in short queries."""
         database = self._engine.database
         cutoffs, now = self._cutoffs(), database.now()
-        scans = database.read(partial(cleanup.plan, cutoffs=cutoffs, now=now))
+        scans = database.read(partial(delete_expired.plan, cutoffs=cutoffs, now=now))
         while scans:
-            found, scans = database.read(partial(cleanup.finds_tasks, scans=scans, cutoffs=cutoffs))
+            found, scans = database.read(partial(delete_expired.finds_tasks, scans=scans, cutoffs=cutoffs))
             if found or stopped():
                 return found
-        return database.read(partial(cleanup.finds_others, cutoff=cutoffs.events, now=now))
+        return database.read(partial(delete_expired.finds_others, cutoff=cutoffs.events, now=now))
 
     def clean(self, stopped: Callable[[], bool] = bool) -> int:
         """Delete expired tasks without taking the cleanup lease, and return how many were deleted.
@@ -144,7 +144,7 @@ class Cleaner:
             if stopped():
                 return True
             if held is None or "" < held <= add_seconds(database.now(), _LEASE_SECONDS * 2 / 3):
-                lease = partial(cleanup.lease, seen=held or seen, seconds=_LEASE_SECONDS)
+                lease = partial(delete_expired.lease, seen=held or seen, seconds=_LEASE_SECONDS)
                 held = database.write(lease, patience=PATIENCE) or ""
             return not held
 
@@ -155,7 +155,7 @@ class Cleaner:
             # After an error too, or the next `turn` would skip the cleanup and count as a success.
             if held:
                 with suppress(StoreError):
-                    database.write(partial(cleanup.lease, seen=held, seconds=0), patience=PATIENCE)
+                    database.write(partial(delete_expired.lease, seen=held, seconds=0), patience=PATIENCE)
 
 
 def _fits(call: partial[int]) -> bool:

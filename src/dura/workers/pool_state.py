@@ -48,6 +48,10 @@ A steady stream of spawns is cheaper to handle in batches.
 """
 
 
+type HostLoop = tuple[asyncio.AbstractEventLoop, int]
+"""An alias, because a dataclass evaluates its annotations, which would import asyncio."""
+
+
 class PoolWorker(Protocol):
     """What the other parts of a pool need of a `Worker`, which describes these members."""
 
@@ -131,7 +135,7 @@ class PoolState:
 
     If None, the pool runs no async handlers and does not renew leases in the background.
     """
-    host: tuple[asyncio.AbstractEventLoop, int] | None = None
+    host: HostLoop | None = None
     """The application's event loop and its thread, if async handlers run there."""
     schedules: Collection[str] = ()
     """Names of the schedules that the pool's program defines. More can be added while the pool runs."""

@@ -79,7 +79,7 @@ GIVE_BACK_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 0.1
 """Seconds to wait before retrying a failed write of a run's outcome."""
 
-type Handler = Callable[[DurableEngine, ClaimedTask], Any]
+Handler = Callable[[DurableEngine, ClaimedTask], Any]
 """A function that executes a task: it gets the engine and the claimed task, and returns the task's result."""
 
 _MAX_SUMMARY_CHARS: Final = 200

@@ -201,8 +201,10 @@ def test_each_awaited_call_gets_its_own_error_from_a_busy_store(tmp_path):
 
 @pytest.mark.usefixtures("never_slow")
 def test_concurrent_spawns_share_a_commit(real, double, done, monkeypatch):
-    place = spawn_batcher.place
-    monkeypatch.setattr(spawn_batcher, "place", lambda tx, tasks: done.append(len(tasks)) or place(tx, tasks))
+    place = spawn_batcher.insert_tasks
+    monkeypatch.setattr(
+        spawn_batcher, "insert_tasks", lambda tx, tasks: done.append(len(tasks)) or place(tx, tasks)
+    )
     monkeypatch.setattr(spawn_batcher, "_MAX_BATCH_CALLS", 8)
     handles = gathered(*map(double.aspawn, range(12)))
     assert [each.info().params["number"] for each in handles] == list(range(12))

@@ -29,7 +29,7 @@ def deaths():
 def work(name):
     """In the first two processes, it lasts until the death. Afterwards it lasts long enough to meet the poison, if that may run."""
     began.add(name)
-    time.sleep(0.3 if crash_blame() >= 2 else 60)
+    time.sleep(0.3 if deaths() >= 2 else 60)
     began.remove(name)
 
 
@@ -43,7 +43,7 @@ def poison(ctx: Context) -> None:
 
 
 def kill():
-    while crash_blame() < 2 and len(began) < 2:
+    while deaths() < 2 and len(began) < 2:
         time.sleep(0.01)
     note(f"death beside {len(began)}")
     os.kill(os.getpid(), 9)

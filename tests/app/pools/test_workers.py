@@ -177,7 +177,7 @@ LOCKED_OUT = """
 import asyncio, logging, sys, time
 from dura import AsyncContext, Context, Dura, DurableEngine
 from dura.workers.pool import prepare_pool
-from dura.workers.worker import WorkerOptions
+from dura.workers.pool_state import PoolState
 
 app = Dura(sys.argv[2])
 # The longest that SQLite knows: 24 days.
@@ -204,7 +204,7 @@ async def awork() -> None:
         await asyncio.sleep(0.01)
 
 app.tasks[sys.argv[1]].spawn()
-options = WorkerOptions(engine=app.engine, handlers=app.handlers(), concurrency=2)
+options = PoolState(engine=app.engine, handlers=app.handlers(), concurrency=2)
 prepare_pool(options, 2, shutdown_grace_secs=0.5)()
 """
 

@@ -12,7 +12,7 @@ from dura.app import start_pools
 from dura.app.periodic_jobs import Cleaner
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.maintenance import cleanup, delete_in_batches
+from dura.store.maintenance import delete_expired, delete_in_batches
 from dura.store.spawning.task_rules import Change, write
 from dura.testing import Sandbox
 from support.processes.waiting import wait_until
@@ -270,7 +270,7 @@ def test_tasks_that_stay_are_not_read_again(
 ) -> None:
     """With one task to a transaction, the calls of `stopped` count the tasks that a cleanup reads."""
     monkeypatch.setattr(delete_in_batches, "BATCH", 1)
-    monkeypatch.setattr(cleanup, "_TASKS_PER_SCAN", 5)
+    monkeypatch.setattr(delete_expired, "_TASKS_PER_SCAN", 5)
     app = deploy(engine, {"order": {}, "beat": {"retention": "1h"}})
 
     def effort(orders: int) -> int:

@@ -8,7 +8,7 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue, Rate
 from dura.app.periodic_jobs import Cleaner
-from dura.store.maintenance import cleanup, delete_in_batches
+from dura.store.maintenance import delete_expired, delete_in_batches
 from dura.testing import Sandbox
 from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
@@ -118,7 +118,7 @@ def test_a_long_cleanup_renews_its_lease(
         if tasks(path) < expected:
             expected -= 1
             clock.advance(40)
-            assert engine.database.read(cleanup.leased_until) > engine.database.now()
+            assert engine.database.read(delete_expired.leased_until) > engine.database.now()
         return False
 
     Cleaner(engine, DAY).turn(slowly)

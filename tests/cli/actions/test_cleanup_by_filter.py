@@ -275,7 +275,7 @@ def test_a_filter_with_an_age_removes_nothing_that_the_age_alone_would_keep(
 KILLED = """
 import os, sys
 from dura.cli import main
-from dura.store import removal
+from dura.store.maintenance import delete_in_batches as removal
 
 removal.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))
 removal.sleep = lambda _: next(pauses) or os._exit(9)

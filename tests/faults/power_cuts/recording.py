@@ -102,7 +102,7 @@ def unpack(image, folder):
 def run_module(name, arguments, folder, **variables):
     path = os.pathsep.join(filter(None, [str(ROOT / "tests"), os.environ.get("PYTHONPATH")]))
     done = subprocess.run(
-        [sys.executable, "-m", f"crash.power.{name}", *arguments],
+        [sys.executable, "-m", f"faults.power_cuts.{name}", *arguments],
         cwd=folder,
         env=ENVIRONMENT | {"PYTHONPATH": path} | variables,
         capture_output=True,

@@ -10,13 +10,15 @@ from dura.monitor.format.json_output import _LEFT_OUT
 
 
 def internal_fields():
-    for file in Path(records.__file__).parent.glob("*.py"):
+    folder = Path(records.__file__).parent
+    for file in folder.rglob("*.py"):
+        module = ".".join(file.relative_to(folder).with_suffix("").parts)
         for record in (
             each for each in ast.parse(file.read_text("utf-8")).body if isinstance(each, ast.ClassDef)
         ):
             for field, text in pairwise(record.body):
                 if isinstance(field, ast.AnnAssign) and ast.unparse(text)[1:].startswith("Internal:"):
-                    yield getattr(import_module(f"dura.records.{file.stem}"), record.name), field.target.id
+                    yield getattr(import_module(f"dura.records.{module}"), record.name), field.target.id
 
 
 def test_json_has_no_internal_field():

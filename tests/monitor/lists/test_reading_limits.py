@@ -19,10 +19,10 @@ MANY = 8
 @pytest.fixture(autouse=True)
 def low_limits(monkeypatch):
     for limit in (
-        "lists.runs.MAX_LEASES",
-        "problems.failures._MAX_FAILED_TASKS",
-        "problems.suspects._MAX_KEYS",
-        "problems.suspects._MAX_PARENTS",
+        "lists.tasks.leases_and_sleepers.MAX_LEASES",
+        "problems.failed_tasks._MAX_FAILED_TASKS",
+        "problems.find_candidates._MAX_KEYS",
+        "problems.find_candidates._MAX_PARENTS",
     ):
         monkeypatch.setattr(f"dura.monitor.{limit}", MANY - 3)
 

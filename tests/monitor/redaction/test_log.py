@@ -150,7 +150,7 @@ def test_a_line_names_the_place_that_it_comes_from(
     engine: DurableEngine, caplog: pytest.LogCaptureFixture
 ) -> None:
     logged(engine, caplog)
-    assert [record.filename for record in caplog.records] == ["executor.py"]
+    assert [record.filename for record in caplog.records] == ["run_handler.py"]
 
 
 def test_stack_has_indented_lines_and_other_text_stays_on_one(caplog: pytest.LogCaptureFixture) -> None:

@@ -43,4 +43,4 @@ async def test_either_name_of_sqlalchemys_await_is_enough(monkeypatch, kept, mis
 def test_a_failed_lazy_import_shows_its_cause():
     shown = errors_of("import dura, json; del json.JSONDecoder; from dura import Dura")
     assert "module 'json' has no attribute 'JSONDecoder'" in shown
-    assert "stored.py" in shown
+    assert "stored_json.py" in shown

@@ -19,9 +19,8 @@ def test_no_module_assigns_its_file() -> None:
 
 
 @pytest.mark.parametrize("timing", [Cron("0 2 * * *"), Every("1h")], ids=["Cron", "Every"])
-def test_a_timing_keeps_its_module_its_source_and_its_hints(timing: Cron | Every) -> None:
+def test_a_timing_keeps_its_source_and_its_hints(timing: Cron | Every) -> None:
     kind = type(timing)
-    assert kind.__module__ == "dura.timing"
     assert pickle.loads(pickle.dumps(timing)) == timing
     assert f"class {kind.__name__}:" in inspect.getsource(kind)
     assert get_type_hints(kind)["missed"] == get_type_hints(kind.__init__)["missed"] == Missed | None

@@ -56,7 +56,7 @@ def test_an_exception_is_printed_and_fails_it():
 
 def test_it_does_not_outlive_a_process_of_pytest_that_is_killed():
     program = (
-        "import os, subprocess, sys; from support import forked\n"
+        "import os, subprocess, sys; from support.processes import forked\n"
         "sleeping = [sys.executable, '-c', 'import time; time.sleep(600)']\n"
         "process = forked.Popen(sleeping, stdout=subprocess.DEVNULL)\n"
         "print(process.pid, flush=True); os.kill(os.getpid(), 9)"

@@ -37,7 +37,7 @@ def quoted_names(file: Path) -> set[str]:
 
 def test_no_other_module_spells_a_reserved_name() -> None:
     assert [file.name for file in (ROOT / "src").rglob("*.py") if quoted_names(file) & NAMES] == [
-        "reserved.py"
+        "reserved_names.py"
     ]
 
 

@@ -85,7 +85,11 @@ def test_the_core_has_a_file_of_each_folder_that_is_quick_and_needs_no_server() 
     folders |= {
         name_of(file).partition("/")[0]: True for file in TESTS.rglob("test_*.py") if belongs(file, "core")
     }
-    assert {folder for folder, is_in_core in folders.items() if not is_in_core} == {"contrib", "platforms"}
+    assert {folder for folder, is_in_core in folders.items() if not is_in_core} == {
+        "contrib",
+        "platforms",
+        "testing",
+    }
 
 
 def test_the_tests_and_the_source_have_small_folders() -> None:

@@ -6,6 +6,7 @@ workers have gone. Today's code emits `go` five minutes later, and then lets a d
 
 import asyncio
 import multiprocessing
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -76,6 +77,9 @@ case_of_2_13 = partial(case, possible=HAS_2_13)
 class Invoice:
     total: Decimal
     due: datetime
+
+
+sys.modules["released.cases"] = sys.modules[__name__]  # The recorded stores know the classes by this name.
 
 
 class DeclinedError(Exception):

@@ -70,7 +70,7 @@ def test_names_and_parameters_are_kept(released: Any) -> None:
     found = {name: python_api.describe(name) for name in released["names"] if "dura.contrib" not in name}
     # In another process, since dura behaves differently once Django is loaded.
     if extras := sorted(released["names"].keys() - found.keys()):
-        program = "import json, sys, released.python_api as api; print(json.dumps({n: api.describe(n) for n in sys.argv[1:]}))"
+        program = "import json, sys, releases.programs.python_api as api; print(json.dumps({n: api.describe(n) for n in sys.argv[1:]}))"
         found |= json.loads(
             subprocess.check_output([sys.executable, "-c", program, *extras], cwd=FIXTURES.parent)
         )

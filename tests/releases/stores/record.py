@@ -46,7 +46,9 @@ def main() -> None:
         elif arguments.what == "programs":
             freezing.freeze(Path(folder), FIXTURES / f"documented-{arguments.version}")
         else:
-            _write_json(f"surface-{arguments.version}", _run(Path(folder), "surface", arguments.version))
+            _write_json(
+                f"surface-{arguments.version}", _run(Path(folder), "programs.surface", arguments.version)
+            )
 
 
 def _record_keys() -> None:
@@ -59,9 +61,9 @@ def _record_keys() -> None:
 
 def _record_stores(release: Path, version: str) -> None:
     def leave_tasks(address: str) -> Any:
-        world = _run(release, "begin", address, version)
+        world = _run(release, "stores.begin", address, version)
         if version == "2.13.0":
-            _run(release, "interrupt", address, given=world)
+            _run(release, "stores.interrupt", address, given=world)
         return world
 
     file = release / "store.db"
@@ -75,9 +77,9 @@ def _record_stores(release: Path, version: str) -> None:
 
 
 def _run(release: Path, module: str, *arguments: str, given: Any = None) -> Any:
-    """Run a module of this folder with the release's code. Returns the JSON that it prints, if any."""
+    """Run a module of `tests/releases` with the release's code. Returns the JSON that it prints, if any."""
     done = subprocess.run(
-        [sys.executable, "-m", f"released.{module}", *arguments],
+        [sys.executable, "-m", f"releases.{module}", *arguments],
         env=os.environ | {"PYTHONPATH": f"{release / 'src'}{os.pathsep}{TESTS}"},
         input=json.dumps(given), cwd=release, capture_output=True, text=True, check=False, timeout=300,
     )  # fmt: skip

@@ -14,6 +14,7 @@ from dura import ActionRefused, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.base.ids import new_ids
 from dura.engine import new_task
 from dura.store.claims import fencing
+from dura.store.claims.leases import renew_lease
 from dura.store.scheduling import rate_limits
 from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.steps.checkpoints import Holder
@@ -238,7 +239,7 @@ class Simulation:
 
     def _renew_leases(self, tx):
         for task in self.world.claims.values():
-            fencing.renew_lease(tx, task.run_id, task.claim_token, self._lease)
+            renew_lease(tx, task.run_id, task.claim_token, self._lease)
 
     # --- tasks ---
 

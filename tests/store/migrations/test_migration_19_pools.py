@@ -14,7 +14,7 @@ from dura.base.clock import from_text
 from dura.base.ids import new_ids
 from dura.db.tables import catalog
 from dura.engine import new_task
-from dura.store.maintenance import cleanup
+from dura.store.maintenance import delete_expired
 from dura.store.scheduling import schedules
 from releases.stores.dumps import restore
 from support.stores.clocks import ManualClock
@@ -157,7 +157,7 @@ def test_cleanup_keeps_its_chores_its_counts_and_its_progress(path: Address) -> 
     assert rows(path, counts) == [(10, 1, 0), (3600, 7, 2)]
     assert rows(path, "SELECT value FROM dura_meta WHERE key = 'recording.until'") == [(json.dumps(EARLIER),)]
     engine = DurableEngine(path)
-    assert engine.database.read(cleanup.leased_until) == EARLIER
+    assert engine.database.read(delete_expired.leased_until) == EARLIER
     engine.close()
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from dura import DurableEngine, InvalidValue, TaskNotFound
 from dura.db.transaction import Transaction
-from dura.store.maintenance import cleanup
+from dura.store.maintenance import delete_expired
 from dura.store.maintenance.retention import Cutoffs
 from store.operators.cleaning import DAY, finish, of_kind, transactions
 from support.scenarios import conversations
@@ -28,10 +28,12 @@ def events(path: Address) -> set[str]:
     return {name for (name,) in rows(path, "SELECT event_name FROM events")}
 
 
-def remove_ended(tx: Transaction) -> tuple[int, list[cleanup.Scan]]:
+def remove_ended(tx: Transaction) -> tuple[int, list[delete_expired.Scan]]:
     """The first transaction of a cleanup."""
     cutoffs = Cutoffs.on_request({}, tx.now, tx.now)
-    return cleanup.remove_tasks(tx, 100, cleanup.plan(tx.connection, cutoffs, tx.now), cutoffs, set())
+    return delete_expired.remove_tasks(
+        tx, 100, delete_expired.plan(tx.connection, cutoffs, tx.now), cutoffs, set()
+    )
 
 
 def test_old_terminal_tasks_go_with_all_that_belongs_to_them(

@@ -27,7 +27,7 @@ class BorrowedLoops:
         new_loop = pytest.importorskip(self._library).new_event_loop
         with pytest.MonkeyPatch.context() as patch, ExitStack() as loans:
             patch.setattr(Dura, "workers", _through_aworkers(Dura.workers, new_loop))
-            for module in ("sandbox_loops", "async_runs"):
+            for module in ("sandbox_loops", "aio.async_runs"):
                 patch.setattr(f"dura.workers.{module}.new_loop", partial(_borrowed, new_loop, loans))
             yield
 

@@ -86,7 +86,7 @@ def test_close_ends_the_second_server_although_the_feeder_is_slow(folder, monkey
 UNCLOSED = """
 import signal, sys, time
 from datetime import timedelta
-from dura_tui import demo_store
+from dura_tui.demo import store as demo_store
 from dura_tui.demo.store import DemoStore
 demo_store.HISTORY_LENGTH = timedelta(minutes=1)
 signal.signal(signal.SIGINT, signal.default_int_handler)  # A test run in the background ignores it, and so would we.
@@ -158,7 +158,7 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
 
 LONG_IN_THE_MAKING = """
 from datetime import timedelta
-from dura_tui import demo_store
+from dura_tui.demo import store as demo_store
 
 demo_store.HISTORY_LENGTH = timedelta(days=365)
 """
@@ -228,7 +228,7 @@ def test_demo_shows_its_progress_and_leaves_nothing_behind_if_the_monitor_is_kil
 
 CONSOLE_CLOSED = """
 import threading, time
-from dura.base.system import terminal
+from dura.base.system.processes import terminal
 from dura_tui.terminal.hangup import HangUp
 
 HangUp(0, lambda: None, lambda: print("cleaned up", flush=True)).watch()

@@ -192,7 +192,7 @@ async def test_the_overview_wants_what_the_first_look_reads(path: Address, clock
 
 def test_a_rich_that_is_too_old_is_refused_in_one_line(monkeypatch, capsys) -> None:
     monkeypatch.delattr("rich.cells.split_graphemes")
-    monkeypatch.setattr("importlib.metadata.version", lambda _: "13.9.4")
+    monkeypatch.setattr(cli, "version", lambda _: "13.9.4")
     monkeypatch.setattr(cli, "is_terminal", lambda _: True)
     assert cli.main(["missing.db"]) == 1
     [line] = capsys.readouterr().err.splitlines()

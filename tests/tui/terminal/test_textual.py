@@ -1,4 +1,4 @@
-"""The private parts of Textual that the monitor uses: those in `dura_tui/terminal/diff_output.py`, and its driver.
+"""The private parts of Textual that the monitor uses: those in `diff_output.py`, and its driver.
 
 A release of Textual may change them at any time. Then one of the first tests here fails and names what has changed. The others show that
 the monitor still works, and only sends more bytes.

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux mark
 PROGRAM = """
 import os, signal, sys
 from multiprocessing import resource_tracker, shared_memory
-from dura.base.system import marked_programs
+from dura.base.system.processes import kill_orphans as marked_programs
 from dura.base.system.processes.subprocesses import end_own_programs, mark_programs
 
 # Linux shows no command line while it loads a program. Here the tracker seems to load for at least three looks.

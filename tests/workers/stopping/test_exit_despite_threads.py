@@ -104,15 +104,15 @@ def test_a_task_whose_executor_the_exit_kills_has_not_failed(tmp_path: Path) -> 
 _WITHOUT_TIMER = """
 import runpy
 from dura.base.system.cpython_internals import poll_for_threads
-from dura.workers import exiting
+from dura.workers.processes import exit_despite_threads as exiting
 exiting.wait_for_threads = poll_for_threads
 runpy.run_path("hanging.py", run_name="__main__")
 """
 
 _ON_A_LATER_PYTHON = """
 import runpy
-from dura.base.system import interpreter
-from dura.workers import exiting
+from dura.base.system import cpython_internals as interpreter
+from dura.workers.processes import exit_despite_threads as exiting
 interpreter._NEWEST = (3, 0)
 {}
 runpy.run_path("hanging.py", run_name="__main__")

@@ -41,7 +41,7 @@ from dura.store.claims.crash_blame import (
     lost_by,
     record_trial,
 )
-from dura.store.claims.fencing import renew_lease
+from dura.store.claims.leases import renew_lease
 from dura.store.scheduling.rate_limits import Demand
 from dura.store.spawning.apply_task_options import (
     apply_limit,

@@ -33,12 +33,16 @@ from dura.db.concurrency.current_claim import claim_variable
 from dura.records import ClaimedTask, TaskRef
 from dura.records.step_outcomes import Provenance
 from dura.store.claims.claim_runs import ClaimRow
-from dura.store.claims.fencing import next_renewal
+from dura.store.claims.leases import next_renewal
 from dura.store.spawning.new_task import NewTask
 from dura.store.steps.checkpoints import Holder, Result
 
 CACHE_SECONDS: Final = 0.05
 """Seconds for which a step cache is valid, unless this process changes the claims version earlier."""
+
+
+type AsyncTask = asyncio.Task[Any]
+"""An alias, because a dataclass or a protocol evaluates its annotations, which would import asyncio."""
 
 
 class Supervised(Protocol):
@@ -150,7 +154,7 @@ class ExecutingStep(Protocol):
     began: float
     """When the call began, in seconds on the engine's stopwatch."""
     thread: int
-    async_task: asyncio.Task[Any] | None
+    async_task: AsyncTask | None
     has_returned: bool
     is_abandoned: bool
     is_poll: bool
@@ -299,9 +303,9 @@ class Claim:
     """When the handler began, in seconds on the engine's stopwatch."""
     thread: int = 0
     """The id of the thread that runs the handler or its event loop; 0 unless a pool is executing the handler."""
-    async_task: asyncio.Task[Any] | None = None
+    async_task: AsyncTask | None = None
     """The asyncio task that runs the task's function, if the function is async."""
-    driver: asyncio.Task[None] | None = None
+    driver: AsyncTask | None = None
     """The asyncio task in which a pool executes the async handler. Cancelling it returns the run to the queue."""
     listening: Listening | None = None
     outer_atomics: int = 0

@@ -11,10 +11,8 @@ so its claim counts. Any later claim stores NULL, which permanently counts as a 
 
 import json
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Final
 
-from dura.base.clock import add_seconds
 from dura.base.states import State
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
@@ -29,19 +27,12 @@ from dura.store.waits.wake_runs import (
     Run,
 )
 
-_RENEWAL_PART: Final = 0.1
-"""The fraction of a lease that must pass before it is renewed. This saves quick steps an index write."""
-
-
 MAX_LOG_CHARS: Final = 20_000
 """Maximum number of characters kept of a run's log."""
 
 
 NO_LONGER_HELD: Final = (InvalidRunState, TaskNotFound, TaskCancelledError)
 """The errors that a call on a run raises if the run was reclaimed, settled, cancelled or removed meanwhile."""
-
-
-LEASE: Final = "SELECT claim_expires_at FROM runs WHERE run_id = ? AND +state = 'running' AND claim_token = ?"
 
 
 RUN_BY_ID: Final = f"""
@@ -93,23 +84,6 @@ def check_claim(run_id: str, state: str, row_token: int, token: int | None) -> N
         raise InvalidRunState(f"run {run_id} is {state}, not running")
 
 
-def renew_lease(tx: Transaction, run_id: str, token: int, seconds: float) -> str:
-    """Extend the lease of a live claim to `seconds` from now, if at least a tenth of it has passed.
-
-    Returns:
-        When the lease must next be renewed, or an empty string if the claim is no longer live.
-    """
-    tx.lock_runs([run_id])
-    row = tx.execute(LEASE, (run_id, token)).fetchone()
-    if row is None:
-        return ""
-    expires_at: str = row[0]
-    if expires_at < add_seconds(tx.now, (1 - _RENEWAL_PART) * seconds):
-        expires_at = add_seconds(tx.now, seconds)
-        tx.execute("UPDATE runs SET claim_expires_at = ? WHERE run_id = ?", (expires_at, run_id))
-    return next_renewal(expires_at, seconds)
-
-
 def live_claims(connection: Connection, run_ids: Sequence[str]) -> dict[str, tuple[int, int]]:
     """For each of these runs that is running, return its token and whether its task is to end after its undo steps."""
     rows = connection.execute(
@@ -121,12 +95,6 @@ def live_claims(connection: Connection, run_ids: Sequence[str]) -> dict[str, tup
         (json.dumps(run_ids),),
     )
     return {run_id: (token, ending) for run_id, token, ending in rows}
-
-
-@lru_cache(16)  # Claims that are made together expire together.
-def next_renewal(expires_at: str, seconds: float) -> str:
-    """When a lease of this length that ends at `expires_at` has to be renewed."""
-    return add_seconds(expires_at, (_RENEWAL_PART - 1) * seconds)
 
 
 def record_stop(tx: Transaction, run_id: str, token: int | None) -> None:

@@ -14,7 +14,8 @@ from dura.db.backend import Backend, RefusedError, TooSlow
 from dura.db.transaction import Transaction
 from dura.errors import CommitUnknown, NotStorable, StoreBusy, StoreError, StoreMoved, StoreTooNew
 from dura.store.claims.claim import find_claim
-from dura.store.claims.fencing import NO_LONGER_HELD, renew_lease, require_held
+from dura.store.claims.fencing import NO_LONGER_HELD, require_held
+from dura.store.claims.leases import renew_lease
 
 PAUSES: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
 """Seconds between the retries of a write that fails while other writes succeed."""

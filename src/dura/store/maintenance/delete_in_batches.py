@@ -1,6 +1,6 @@
 """Removes tasks in short transactions, so that other writers are hardly delayed.
 
-`cleanup` and `erase_tasks` choose the tasks.
+`delete_expired` and `erase_tasks` choose the tasks.
 
 A task is removed together with its runs, checkpoints, waits, messages and items. If there are very many, the
 task's own row is removed first, so that nobody can requeue half a task. A chore names the task until the rest

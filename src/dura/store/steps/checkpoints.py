@@ -18,7 +18,8 @@ from dura.db.connection import Connection
 from dura.db.transaction import Insert, RetryIndividually, Transaction
 from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
 from dura.records.step_outcomes import CallKind, Provenance, Stored
-from dura.store.claims.fencing import check_claim, renew_lease
+from dura.store.claims.fencing import check_claim
+from dura.store.claims.leases import renew_lease
 from dura.store.steps.checkpoint_rows import peek, write
 from dura.store.waits.question_json import doubted_call
 

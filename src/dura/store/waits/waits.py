@@ -24,7 +24,8 @@ from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import GiveUp, InvalidValue, StepConflict, TaskNotFound, mark
 from dura.records.step_outcomes import FIRED, REMOVED, TIMED_OUT, CallKind, Stored
-from dura.store.claims.fencing import LEASE, RUN_BY_ID, renew_lease, require_held
+from dura.store.claims.fencing import RUN_BY_ID, require_held
+from dura.store.claims.leases import LEASE, renew_lease
 from dura.store.claims.settle import put_to_sleep
 from dura.store.queries import engine_queries
 from dura.store.queries.engine_queries import (

@@ -237,7 +237,7 @@ def test_a_run_that_stays_makes_room_for_work_that_becomes_due(
 
 
 def test_an_idle_worker_of_a_lane_is_not_free_for_higher_priorities(engine: DurableEngine) -> None:
-    lane = worker.Worker(worker.WorkerOptions(engine=engine, handlers={}), worker_id="w", max_priority=0)
+    lane = worker.Worker(worker.PoolState(engine=engine, handlers={}), worker_id="w", max_priority=0)
     assert [lane.is_free_for(each) for each in (-1, 0, 1, None)] == [True, True, False, False]
 
 

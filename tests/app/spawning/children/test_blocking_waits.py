@@ -30,8 +30,7 @@ from dura.monitor.task.explain import task_sentence
 from dura.monitor.task.header import summary
 from dura.records import Want
 from dura.store.claims.claim import current
-from dura.workers import lending
-from dura.workers import run_workers as pool
+from dura.workers import lending, pool
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 

@@ -352,7 +352,7 @@ def test_a_call_outlives_a_worker_that_is_killed_before_its_run_ends(engine, clo
         clock.advance(3600)
         stalled.work(engine, app)
     assert engine.get_task(task_id).state == "completed"
-    assert calls_of(engine, task_id)[1:] == [("pay", 2, "refused in app.steps.killed_call")]
+    assert calls_of(engine, task_id)[1:] == [("pay", 2, "refused in app.steps.attempts.killed_call")]
 
 
 @both_kinds

@@ -251,12 +251,12 @@ def test_a_run_that_was_locked_is_claimed_after_a_commit_without_work(fleet):
 
 @pytest.mark.parametrize("queues", [["default"], None])
 def test_a_paused_queue_wakes_the_pool_only_when_it_is_resumed(fleet, queues, monkeypatch):
-    looks, note_commit = [], worker.WorkerOptions.note_commit
+    looks, note_commit = [], worker.PoolState.note_commit
     fleet.engine.pause_queue("default")
     fleet.tasks["job"].spawn()
     fleet.idle(queues)
     monkeypatch.setattr(
-        worker.WorkerOptions, "note_commit", lambda self: looks.append(note_commit(self)) or looks[-1]
+        worker.PoolState, "note_commit", lambda self: looks.append(note_commit(self)) or looks[-1]
     )
     wait_until(lambda: fleet.engine.set_state(namespace="n", key="k", value=1) or looks)
     assert not any(looks)

@@ -99,7 +99,18 @@ def test_no_statement_reads_a_whole_table_or_sorts(path: Path, clock: ManualCloc
     assert costly == {}
 
 
-@pytest.mark.parametrize("module", ["claim", "due", "limits", "passing", "rates", "streams", "waking"])
+@pytest.mark.parametrize(
+    "module",
+    [
+        "claims/claim_runs",
+        "claims/wake_due_runs",
+        "claims/claim_by_name",
+        "scheduling/concurrency_limits",
+        "scheduling/rate_limits",
+        "waits/streams",
+        "waits/wake_runs",
+    ],
+)
 def test_no_frequent_statement_has_a_limit_that_makes_sqlite_compile_it_again(module: str) -> None:
     """The source is read, because older versions of SQLite would not show the difference."""
     assert not re.findall(r"LIMIT [?:]", files("dura.store").joinpath(f"{module}.py").read_text("utf-8"))

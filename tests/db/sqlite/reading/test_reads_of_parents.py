@@ -8,7 +8,7 @@ import pytest
 
 from dura import Context, Dura
 from dura.base.clock import FOREVER
-from dura.store.maintenance import cleanup, erase_tasks
+from dura.store.maintenance import delete_expired, erase_tasks
 from dura.store.maintenance.retention import Cutoffs
 from dura.testing import Sandbox
 from support.stores.stores import plain
@@ -57,8 +57,8 @@ def test_a_batch_of_children_reads_its_parent_a_few_times(path: Path, state: str
             store.backup(copy)
         note_reads(copy, reads)
         cutoffs = Cutoffs.on_request({}, FOREVER, FOREVER)
-        scans = cleanup.plan(copy, cutoffs, FOREVER)
-        assert cleanup.finds_tasks(copy, scans, cutoffs) == (state != "sleeping", [])
+        scans = delete_expired.plan(copy, cutoffs, FOREVER)
+        assert delete_expired.finds_tasks(copy, scans, cutoffs) == (state != "sleeping", [])
         assert 0 < reads.count(parent_id) < CHILDREN / 3
         reads.clear()
         (children,) = copy.execute(

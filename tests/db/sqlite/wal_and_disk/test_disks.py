@@ -102,7 +102,7 @@ def test_only_a_file_that_is_parted_from_its_folder_counts_as_mounted_alone(
 ON_A_MACHINE = """
 import sys
 from dura import DurableEngine, StoreError
-from dura.db.sqlite import in_use
+from dura.db.sqlite.guards import in_use_locks as in_use
 _, path, kind, machine = sys.argv
 in_use.shared_file_system, in_use.kernel_id = lambda _: kind, machine.encode
 try:

@@ -326,14 +326,15 @@ FILES = {backend.__file__, database_module.__file__, transaction.__file__, write
 def interrupted_at(number: int, call: Callable[[], Any]) -> tuple[bool, BaseException | None]:
     """Run the call with Ctrl-C at that step of its write. Returns whether it came so far, and what was raised.
 
-    A step is where CPython looks for signals: after a call of C code and at the beginning of a function.
+    A step is where CPython looks for signals: after a call of C code and at the beginning of a function. It does not
+    look for them between a lock's `__enter__` and its `with` block.
     """
     steps, writes = 0, False
 
     def profile(frame: FrameType, event: str, what: object) -> None:
         nonlocal steps, writes
         inside = frame.f_code.co_filename in FILES and frame.f_code.co_name != "<genexpr>"
-        if not inside or event not in ("call", "c_return"):
+        if not inside or event not in ("call", "c_return") or getattr(what, "__name__", "") == "__enter__":
             return
         writes = writes or frame.f_code.co_name == "write"
         if writes:

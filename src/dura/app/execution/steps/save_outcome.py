@@ -23,6 +23,7 @@ from dura.records.step_outcomes import CANCELLED, CallKind, Entry, Mark, Provena
 from dura.store.claims import fencing
 from dura.store.claims.claim import CACHE_SECONDS
 from dura.store.claims.fencing import NO_LONGER_HELD
+from dura.store.claims.leases import renew_lease
 from dura.store.claims.outage_retry import LastingError, may_recur
 from dura.store.queries import engine_queries
 from dura.store.steps import (
@@ -355,7 +356,7 @@ def _append(run: Execution, entries: Sequence[Entry]) -> dict[str, Stored]:
 
     def operation(tx: Transaction) -> dict[str, Stored] | LeaseLost:
         if claim.lease_seconds is not None:
-            fencing.renew_lease(tx, run.holder.run_id, run.holder.token, claim.lease_seconds)
+            renew_lease(tx, run.holder.run_id, run.holder.token, claim.lease_seconds)
         stored = task_history.append(tx, run.task_id, run.holder, entries, took, run.sends, provenances)
         for call, result_form in failed:
             step_attempts.record_last_call(tx, run.task_id, run.holder.run_id, call, result_form)
