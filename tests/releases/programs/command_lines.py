@@ -62,8 +62,8 @@ _LINES = """
     dura cancel STORE key=key_passed_on --json
     dura-tui STORE --watch key=key_passed_on
     dura requeue STORE @before_key_passed_on --yes --json
-    dura worker releases.stores.deployed:app --lease 5m --help
-    dura worker releases.stores.deployed:app --lease soon --help
+    dura worker released.deployed:app --lease 5m --help
+    dura worker released.deployed:app --lease soon --help
     dura task STORE @undone_without_its_child --json
     dura task STORE @undo_step_behind_a_bug --json
     dura task STORE @asking_about_a_wrapped_failure --json
@@ -81,15 +81,15 @@ _LINES = """
     dura set-result STORE @unfit_payload unknown --value 1 --json
     dura emit STORE amount --payload "many"
     dura emit STORE amount --payload "many" --force --json
-    dura replay releases.stores.deployed:app --store STORE --filter state:failed --timeout 5m --json
+    dura replay released.deployed:app --store STORE --filter state:failed --timeout 5m --json
     dura requeue STORE @async_requeued_from_a_step --from-step y --json
     dura cleanup STORE --filter name:failed_undo --older-than 1d --yes --json
-    dura replay releases.stores.deployed:app --store STORE --filter name:limited --timeout 5m --json
-    dura replay releases.stores.deployed:app --store STORE --filter name:fair --timeout 5m --json
-    dura replay releases.stores.deployed:app --store STORE --filter name:fair --allow audit --timeout 5m --json
-    dura replay releases.stores.deployed:app --store STORE --filter name:unknown --json
-    dura replay releases.stores.deployed:app --store STORE --pdb
-    dura replay releases.stores.deployed:app --store OTHER
+    dura replay released.deployed:app --store STORE --filter name:limited --timeout 5m --json
+    dura replay released.deployed:app --store STORE --filter name:fair --timeout 5m --json
+    dura replay released.deployed:app --store STORE --filter name:fair --allow audit --timeout 5m --json
+    dura replay released.deployed:app --store STORE --filter name:unknown --json
+    dura replay released.deployed:app --store STORE --pdb
+    dura replay released.deployed:app --store OTHER
     dura task STORE @once_and_in_doubt --json
     dura task STORE @result_given_under_the_release --json
     dura task STORE @cause_of_a_failure --json
@@ -263,6 +263,7 @@ def _restored(folder: Path, release: str) -> tuple[Path, World]:
 def _outputs(script: list[str], store: Path, world: World) -> dict[str, list[str]]:
     folder, found = store.parent, {}
     meanings = {f"@{case}": task_id for case, task_id in world.ids.items()}
+    meanings["released.deployed:app"] = "releases.stores.deployed:app"  # The lines are recorded as they are.
     meanings |= {"STORE": str(store), "OTHER": str(folder / "other.db"), "BACKUP": str(folder / "backup.db")}
 
     class Stopped(datetime):

@@ -3,6 +3,7 @@
 import ast
 import inspect
 import sys
+from annotationlib import Format, get_annotations
 from functools import cached_property
 from typing import Any, ParamSpec, TypeVar, get_overloads
 
@@ -13,16 +14,30 @@ def of_function(function: Any) -> set[str]:
         function = function.fget if isinstance(function, property) else function.func
     if not inspect.isroutine(function) or not (getattr(function, "__module__", "") or "").startswith("dura"):
         return set()
-    declared = [inspect.get_annotations(each).get("return") for each in get_overloads(function) or [function]]
-    return {spelled(each, vars(sys.modules[function.__module__])) for each in declared if each is not None}
+    found = set()
+    for each in get_overloads(function) or [function]:
+        each = inspect.unwrap(each)
+        if declared := _annotations(each).get("return"):
+            owner = getattr(sys.modules[each.__module__], each.__qualname__.partition(".")[0], None)
+            found.add(spelled(declared, _names(each.__module__, each, owner)))
+    return found
 
 
 def of_member(owner: type, name: str) -> set[str]:
     """Of a method, a property or a field."""
     for base in owner.__mro__:
-        if base.__module__.startswith("dura") and (declared := inspect.get_annotations(base).get(name)):
-            return {spelled(declared, vars(sys.modules[base.__module__]))}
+        if base.__module__.startswith("dura") and (declared := _annotations(base).get(name)):
+            return {spelled(declared, _names(base.__module__, base))}
     return of_function(getattr(owner, name, None))
+
+
+def _annotations(owner: Any) -> dict[str, str]:
+    return get_annotations(owner, format=Format.STRING)
+
+
+def _names(module: str, *owners: Any) -> dict[str, Any]:
+    parameters = (each for owner in owners for each in getattr(owner, "__type_params__", ()))
+    return vars(sys.modules[module]) | {each.__name__: each for each in parameters}
 
 
 def spelled(annotation: Any, names: dict[str, Any]) -> str:
@@ -33,7 +48,11 @@ def spelled(annotation: Any, names: dict[str, Any]) -> str:
             case ast.BinOp(left, ast.BitOr(), right):
                 return " | ".join(sorted(alternatives(left) | alternatives(right)))
             case ast.Subscript(ast.Name("Literal"), ast.Tuple(values)):
-                return f"Literal[{', '.join(sorted(map(spell, values)))}]"
+                return f"Literal[{', '.join(sorted(map(ast.unparse, values)))}]"
+            case ast.Subscript(ast.Name("Literal"), _):
+                return ast.unparse(node)
+            case ast.Constant(str(name)):
+                return name
             case ast.Subscript(generic, arguments):
                 return f"{spell(generic)}[{spell(arguments)}]"
             case ast.Tuple(parts):

@@ -28,7 +28,7 @@ def differences_in(
     for path, text in FILES.items():
         (folder / path).parent.mkdir(exist_ok=True)
         (folder / path).write_text(text)
-    paths = filter(None, [os.environ.get("PYTHONPATH"), str(APP.parents[1])])
+    paths = filter(None, [os.environ.get("PYTHONPATH"), str(APP.parents[2])])
     with _new_database(server) if server else nullcontext(str(folder / "shop.db")) as store:
         env = os.environ | {
             "STORE": store,

@@ -31,7 +31,7 @@ def test_the_application_uses_every_public_method(context):
 @pytest.mark.parametrize("feature", sorted({each for way in WAYS.values() for each in way.lacks.split()}))
 def test_a_way_lacks_only_what_the_manual_says(feature):
     file, words = DOCUMENTED[feature]
-    assert words in " ".join((APP.parents[2] / file).read_text("utf-8").split())
+    assert words in " ".join((APP.parents[3] / file).read_text("utf-8").split())
 
 
 def _used_members(class_name: str) -> set[str]:
