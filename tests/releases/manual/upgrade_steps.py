@@ -71,6 +71,6 @@ def upgraded(files: dict[str, str], edits: Iterable[Edit], changelog: str) -> di
 def steps_in(changelog: str) -> set[str]:
     """The bold sentences that begin the list items under "Upgrade steps", in the releases after 2.13.0."""
     later = changelog.partition("\n## [2.")[0]
-    sections = re.findall(r"(?ms)^### Upgrade steps\n(.*?)(?=^#{2,3} |\Z)", later)
+    sections = re.findall(r"(?ms)^### Upgrade steps(?: for \S+)?\n(.*?)(?=^#{2,3} |\Z)", later)
     sentences = re.findall(r"(?ms)^(?:-|\d+\.) \*\*(.+?)\*\*", "".join(sections))
     return {" ".join(sentence.split()) for sentence in sentences}
