@@ -8,7 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from dura.app.async_handler import AsyncHandler
 from dura.app.definitions import store_override
@@ -31,7 +31,7 @@ from dura.store.spawning import task_rules
 from dura.store.spawning.task_rules import Declaration, Rules
 from dura.workers.background.job_runner import Runner
 from dura.workers.background.periodic_jobs import Offering
-from dura.workers.pool import prepare_pool
+from dura.workers.pool import SHUTDOWN_GRACE_SECONDS, prepare_pool
 from dura.workers.pool_state import PoolState
 lazy from dura.app import scheduler as scheduling
 lazy from dura.workers.aio.async_store_calls import on_new_thread
@@ -39,6 +39,9 @@ lazy from dura.workers.aio.event_loop import borrowing
 lazy from dura.workers.sandbox_loops import lending
 
 logger = logger_of("dura.app")
+
+_STOP_SECONDS: Final = 600.0
+"""How long `Dura.run` waits for running tasks after a stop signal, unless it was given a grace period."""
 
 
 class _PoolHandlers(dict[str, Handler]):
@@ -148,7 +151,7 @@ async def on_callers_loop(app: Application, count: int, grace: Duration, **given
 def run(
     app: Application,
     workers: int,
-    grace: Duration,
+    grace: Duration | None,
     *,
     processes: int,
     supervise: bool,
@@ -163,13 +166,13 @@ def run(
             f'max_memory must be a number of bytes, or a size such as "500M" or "2G", not {shown(max_memory)}'
         ) from None
     pool = prepare_pool(
-        new_pool_state(app, **given),
+        new_pool_state(app, stop_seconds=_STOP_SECONDS if grace is None else 0, **given),
         workers,
         count_name="workers",
         processes=processes,
         supervised=supervise,
         max_memory=most,
-        shutdown_grace_secs=_grace_seconds(grace),
+        shutdown_grace_secs=SHUTDOWN_GRACE_SECONDS if grace is None else _grace_seconds(grace),
     )
     pool(periodic_jobs(app))
 

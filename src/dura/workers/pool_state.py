@@ -141,6 +141,11 @@ class PoolState:
     """Names of the schedules that the pool's program defines. More can be added while the pool runs."""
     replaces_hung_workers: bool = True
     """Whether a new thread takes over from one that hangs in a task which has ended."""
+    stop_seconds: float = 0.0
+    """How long a stop waits for running tasks, if that is longer than the grace period.
+
+    The grace period still bounds every other wait, such as for idle workers or a process that is replaced.
+    """
     decimal_context: decimal.Context = field(default_factory=lambda: decimal.getcontext().copy())
     """The decimal context of the code that has started the pool. Each run gets a copy."""
 
@@ -237,4 +242,5 @@ class PoolState:
             logger.error("%s %s. The workers stop.", path, mark.what)
             self.shut_out = StoreMoved(message, path=path, for_good=True)
         if self.shut_out:
+            self.stop_seconds = 0  # The running tasks could not store their outcomes.
             self.stop()

@@ -6,6 +6,7 @@
     draining ──second signal──▶ SystemExit
 
 A stop request is the first SIGINT or SIGTERM, the `stop_event`, or a store that was moved or upgraded.
+If the pool has `stop_seconds`, running tasks postpone the end of the grace period for at most that long.
 
 Runs that are unfinished when the process exits are given back at the very end: they are due at once, and use
 up no attempt. A killed process cannot do that, but other pools notice that it is dead (`leases`). Threads
@@ -13,6 +14,7 @@ that tasks have started do not hold up the exit (`exit_despite_threads`).
 """
 
 import atexit
+import logging
 import os
 import signal
 import threading
@@ -108,6 +110,8 @@ class WorkerThreads:
             grace,
         )
         self._pid, self._lock = os.getpid(), Lock()
+        self._grace_ends_at = 0.0
+        """The monotonic time at which the grace period ends, once the pool drains."""
         self._threads: dict[Worker, threading.Thread] = {}
         """Other threads read this dict, so it is replaced and never changed."""
         self._lending = pool_state.lender = Lending(
@@ -140,12 +144,11 @@ class WorkerThreads:
             logger.info("%d workers on %s", len(ids), database.path)
             self.watch(lambda: pool_state.stop_event.is_set() or signals.poll_count() > 0)
             pool_state.stop()
-            deadline = time.monotonic() + self._grace
             if claimer is not None:
                 claimer.join(GIVE_BACK_SECONDS)  # The drain has to see a run that is being claimed.
             with database.reconnecting_until(pool_state.stop_event.is_set), database.keeping_leases():
                 has_finished = self._drain(signals)
-            self._leave_behind(earlier, deadline, None if has_finished else GIVE_BACK_SECONDS)
+            self._leave_behind(earlier, self._grace_ends_at, None if has_finished else GIVE_BACK_SECONDS)
         except BaseException:
             # A second signal, Ctrl-C in an application that handles signals itself, or a thread that cannot start.
             pool_state.stop()
@@ -342,25 +345,33 @@ class WorkerThreads:
             SystemExit: A second stop signal arrived.
         """
         own, began = self._pool_state.supervision, time.monotonic()
-        deadline, report_at = began + self._grace, began
+        self._grace_ends_at, report_at = began + self._grace, began
         who = "the workers" if own is None else f"the workers of process {self._pid}"
         while self._is_busy():
             now, tasks = time.monotonic(), self._pool_state.held(self._threads)
-            end = deadline if own is None else max(deadline, own.overtime_until)
+            limit = began + self._pool_state.stop_seconds
+            if tasks:
+                self._grace_ends_at = max(self._grace_ends_at, min(now + self._grace, limit))
+            end = self._grace_ends_at if own is None else max(self._grace_ends_at, own.overtime_until)
             if now >= end and self._lending.close():
-                deadline = end = now + _INTERRUPT_SECONDS
+                self._grace_ends_at = end = now + _INTERRUPT_SECONDS
             if signals.poll_count() > 1:
                 _log_unfinished("received a second stop signal", tasks)
                 raise SystemExit(128 + signals.latest)
             if now >= end:
                 if tasks and own is not None and own.is_too_large:
                     self._die(tasks, has_had_others=own.begun.total() > 1)
-                _log_unfinished(f"the {self._grace:g} s grace period expired", tasks)
+                seconds = max(self._grace, self._pool_state.stop_seconds if tasks else 0)
+                _log_unfinished(f"the {seconds:g} s grace period expired", tasks)
                 return False
             if tasks:
                 if now >= report_at:
-                    stop_logger.info(
-                        "%s are draining, and wait up to %.0f s for %s", who, end - now, names_of_runs(tasks)
+                    is_signalled = signals.poll_count() > 0 if own is None else own.is_asked_to_stop
+                    stop_logger.log(
+                        self._report_level(now - began),
+                        "%s are draining, and wait up to %.0f s for %s%s",
+                        *(who, max(end, limit) - now, names_of_runs(tasks)),
+                        ". A second Ctrl-C or SIGTERM stops them at once" if is_signalled else "",
                     )
                     report_at = now + max(now - began, _MIN_REPORT_SECONDS)
                 self._jobs.run_due()  # The leases have to be renewed.
@@ -370,6 +381,11 @@ class WorkerThreads:
                 time.sleep(_DRAIN_CHECK_SECONDS)
         stop_logger.info("%s have stopped, and no task is running", who)
         return True
+
+    def _report_level(self, waited: float) -> int:
+        """Return the level at which to log a drain. A wait of minutes must show even if INFO does not."""
+        may_last = waited >= _MIN_REPORT_SECONDS and self._pool_state.stop_seconds > self._grace
+        return logging.WARNING if may_last and not stop_logger.isEnabledFor(logging.INFO) else logging.INFO
 
     def _die(self, tasks: list[ClaimedTask], *, has_had_others: bool) -> None:
         """Exit the process over its memory limit without giving back its runs, so that they count as crashed.

@@ -18,6 +18,7 @@ from releases.stores.world import FIXTURES
 from support.postgres.server import LocalServer
 
 GIVEN_UP = {
+    "Give a stopping worker ten minutes.": [r"dura:Dura\.run no longer: grace=10\.0"],
     "Say what each new step is.": [r"dura replay .* --allow audit .* no longer: exit 0"],
     "Adapt your own SQL.": [
         r"dura task STORE @rerun_from_a_step --json no longer: \.checkpoints\[\]\.value\.returned:str"

@@ -167,7 +167,7 @@ def test_workers_in_the_background_abandon_only_what_their_tasks_hang_in(tmp_pat
     assert runs(tmp_path) == GIVEN_BACK
 
 
-@pytest.mark.parametrize("grace", [-1, timedelta(seconds=-1), float("inf"), "soon", None])
+@pytest.mark.parametrize("grace", [-1, timedelta(seconds=-1), float("inf"), "soon"])
 def test_a_grace_period_that_is_no_duration_is_refused(tmp_path: Path, grace: Any) -> None:
     app = Dura(tmp_path / "store.db")
     app.task(name="job")(lambda: None)

@@ -60,6 +60,7 @@ def run_reloading(
         paths: The folders to watch, including the folders below them. Hidden files and folders, links to
             folders, `site-packages` and `node_modules` are ignored.
         grace: The program's grace period, in seconds. It is killed if it has not ended 15 seconds after that.
+            Let the program pass the same `grace` to `app.run`, which would otherwise wait for longer.
 
     Returns:
         The exit code of the program that was started last, or 128 plus the signal's number if a signal has

@@ -9,7 +9,7 @@ The children are started with the method `spawn`, because a fork would copy lock
 
 A pipe connects the parent to each child. The parent sends only `Stop`. A child sends `Ready` when its engine
 is open, or else the reason why it cannot start. It then sends `BEAT` while its workers are alive, and its
-`Health` whenever that changes.
+`Health` whenever that changes. Its last message is `Drained`.
 
 The parent also replaces an unhealthy child, which uses too much memory or has a call that ignores its timeout
 (`supervisor_protocol.py`). The parent decides this, since such a child may no longer execute Python code. The
@@ -131,6 +131,14 @@ class Ready(NamedTuple):
 
     hooks: Counter[str]
     """How many hooks of each class the child has. It lacks those that the program's main block has added."""
+
+
+class Drained:
+    """A child's message that it waits for no task any more, and is about to exit."""
+
+
+type Message = Ready | Health | Drained | InvalidValue | str | None
+"""What a child sends to its parent."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -263,7 +271,7 @@ class Child:
             with suppress(OSError):
                 self.connection.send(message)
 
-    def receive(self) -> list[Ready | Health | InvalidValue | str | None]:
+    def receive(self) -> list[Message]:
         """Return the messages that have arrived since the last call."""
         messages = []
         try:
@@ -365,7 +373,7 @@ class Supervisor:
                 self._start_due()
                 self._watch()
                 self._replace_unhealthy(time.monotonic())
-            self._stop(Stop(is_of_pool=True, overtime=self._grace))
+            self._stop(Stop(is_of_pool=True, overtime=max(self._grace, self._pool_state.stop_seconds)))
         except BaseException:
             # A second signal, or Ctrl-C in an application that handles signals itself.
             self._stop(Stop(is_of_pool=True, signal=self._signals.latest or signal.SIGINT))
@@ -424,7 +432,7 @@ class Supervisor:
                     )
                 child.kill()
 
-    def _note_message(self, child: Child, message: Ready | Health | InvalidValue | str | None) -> None:
+    def _note_message(self, child: Child, message: Message) -> None:
         if isinstance(message, Health):
             child.health = message
         elif isinstance(message, Ready):
@@ -439,6 +447,8 @@ class Supervisor:
             if not self._is_stopping:
                 child.kill_at = math.inf
             logger.info("%s is ready", child)
+        elif isinstance(message, Drained):
+            child.kill_at = min(child.kill_at, time.monotonic() + self._grace + _EXIT_SECONDS)
         elif isinstance(message, InvalidValue):
             self._failure = message
         elif isinstance(message, str):
@@ -560,7 +570,21 @@ class Supervisor:
                 asked = []
             if not message.signal and self._signals.poll_count() > 1:
                 raise SystemExit(128 + self._signals.latest)
+            self._shorten_stops(time.monotonic())
             self._watch()
+
+    def _shorten_stops(self, now: float) -> None:
+        """Leave only the grace period to the stopping processes that have not started, or ignore a timeout.
+
+        Other pools rely on the end of a process with such a call (`Supervision.seconds_to_end`).
+        """
+        until = now + self._grace
+        for child in self._running():
+            overrun = self._overrun(child, now)
+            if child.kill_at > until + _EXIT_SECONDS and (overrun or child.ready_at is None):
+                if overrun:
+                    logger.warning("%s has only %g s left to stop: %s", child, self._grace, overrun)
+                child.stop(Stop(is_of_pool=True, overtime=self._grace), until)
 
 
 def run_child(connection: Connection, parent: int, share: bytes, max_memory: int | None = None) -> None:
@@ -608,6 +632,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
     try:
         threads.run(own.priorities, signals, lock)
     finally:
+        _report(connection, Drained())
         # Give back the runs now instead of in `atexit`, because multiprocessing first waits for the processes
         # that handlers have started.
         atexit.unregister(threads.give_back)
@@ -682,9 +707,12 @@ def _obey(
         while may_be_child_of(parent):
             if connection.poll(_BEAT_SECONDS):
                 own.note_stop(stop := connection.recv())
+                # A process that drains already may be killed after the grace period, so it must not wait longer.
+                is_first = not pool_state.stop_event.is_set()
+                pool_state.stop_seconds = stop.overtime if stop.is_of_pool and is_first else 0
                 if stop.signal:
                     signals.note(stop.signal, times=2)
-                elif not (stop.is_of_pool or pool_state.stop_event.is_set()):
+                elif is_first and not stop.is_of_pool:
                     # One of the tasks that this process has run is the cause of its replacement.
                     begun = ", ".join(f"{name} ({count})" for name, count in own.begun.copy().most_common())
                     logger.warning(
@@ -697,6 +725,7 @@ def _obey(
                 reported = time.monotonic()
                 _report(connection, BEAT)
     own.note_stop(Stop(is_of_pool=True, overtime=grace))
+    pool_state.stop_seconds = 0
     if not pool_state.stop_event.is_set():
         logger.warning("the supervisor process %d is gone, so this worker process is shutting down", parent)
         pool_state.stop_event.set()
