@@ -13,11 +13,12 @@ import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from dura.base.clock import add_seconds, from_text, monotonic, to_text
 from dura.base.log import logger_of
+from dura.base.text.display import plural
 from dura.db.backend import PATIENCE, RefusedError
 from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
@@ -25,11 +26,12 @@ from dura.errors import UNREADABLE, DamagedValue, EngineError, InvalidValue, Sto
 from dura.store.scheduling import schedules
 from dura.store.scheduling.schedules import Group
 from dura.timing import Cron, Every, next_times
+from dura.timing.due_times import count_times
 from dura.timing.zones import zone_of
 from dura.values.stored_json import decode
 
 logger = logger_of("dura.app")
-_start_logger = logger_of("dura.scheduler")
+_schedule_logger = logger_of("dura.scheduler")
 
 _BUSY_SECONDS: Final = 0.01
 """Seconds until the scheduler tries again after it found the store locked."""
@@ -46,6 +48,9 @@ _LOOK_SHARE: Final = 0.1
 """The pause between two looks at held times, as a share of the time since the scheduler last had work."""
 
 _PAGE: Final = 500
+
+_MAX_COUNTED_TIMES: Final = 1_000
+"""The log gives the number of left-out due times only up to this one, since millions may have passed."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -213,10 +218,10 @@ class Scheduler:
         If that fails, try each schedule separately. Return the rows that were skipped because they are
         locked.
         """
-        database = self.engine.database
+        database, left_out = self.engine.database, list[schedules.LeftOut]()
 
         def spawn(tx: Transaction) -> None:
-            schedules.spawn_due(tx, *(name for _, name in rows))
+            left_out[:] = schedules.spawn_due(tx, *(name for _, name in rows))
 
         try:
             if waits:
@@ -236,6 +241,13 @@ class Scheduler:
         else:
             for _, name in rows:
                 self._problems.pop(name, None)
+            for each in left_out:
+                times = _times_in_words(each.timing, each.first, each.end)
+                _schedule_logger.log(
+                    _visible_level(),
+                    'schedule %r has left out %s. To spawn a task for each missed time, pass missed="all".',
+                    *(each.name, times),
+                )
             return set()
         return {row for row in rows if self._spawn([row], now, waits=False)}
 
@@ -255,17 +267,24 @@ def _info(name: str, schedule: schedules.Schedule) -> ScheduleInfo:
     )
 
 
+@lru_cache(maxsize=64)  # After downtime, many added schedules have missed the same times.
+def _times_in_words(timing: Cron | Every, first: datetime, end: datetime) -> str:
+    count = count_times(timing, first, end, _MAX_COUNTED_TIMES)
+    at_least = "at least " if count == _MAX_COUNTED_TIMES else ""
+    return f"{at_least}{plural(count, 'missed time')}, from {first.isoformat(' ', 'seconds')} on"
+
+
 def _announce(schedule: schedules.Schedule, now: datetime) -> None:
-    _start_logger.log(_visible_level(), "schedule %r: %s", schedule.name, _announcement(schedule, now))
+    _schedule_logger.log(_visible_level(), "schedule %r: %s", schedule.name, _announcement(schedule, now))
 
 
 def _visible_level() -> int:
-    """Return the log level at which schedules are announced when a pool starts.
+    """Return the log level at which schedules are announced when a pool starts, and missed times later.
 
     The announcement is visible unless the application sets a level for dura's loggers. A mistaken cron
     expression is only noticed when it is put into words, and most programs never enable INFO.
     """
-    own, package = _start_logger.logger, logging.getLogger("dura")
+    own, package = _schedule_logger.logger, logging.getLogger("dura")
     if not own.level and not package.level:
         own.setLevel(logging.INFO)
     # Without a handler, Python prints only warnings, so INFO would not be seen.

@@ -73,8 +73,7 @@ class Cron:
       `Limit` or a `Rate`, or waits for a task that does any of these.
     - A delay, a sleep, an event, a message or a question holds nothing, nor does a wait for corrected code. So
       a task that resumes after one of these may run beside a later task. A `Limit` of 1 prevents that too.
-    - Afterwards, a task with a context gets every held time in turn, each as its `ctx.scheduled_for`. A task
-      without a context gets only the latest. If you pass `missed`, it decides instead.
+    - Afterwards, only the latest held time gets a task, unless `missed` says otherwise.
     - Pausing the schedule drops its held times. `dura status` warns when a held time is an hour old.
 
     With `overlap="skip"`, these rules apply:
@@ -101,9 +100,10 @@ class Cron:
             or an offset in whole hours such as `+02:00`. dura refuses `CST`, `IST` and `GMT+2`, because they
             are ambiguous. Two other names are accepted but easy to misread: `EST` has no summer time, and
             `Etc/GMT+2` is two hours behind UTC.
-        missed: What happens to due times that were held, or at which no worker ran. `"once"` spawns one task for
-            all of them, `"all"` spawns a task for each, and `"skip"` spawns none unless the latest of them is
-            at most a minute ago. The default is `"once"`, except that a task with a context gets all held times.
+        missed: What happens to due times that were held, or at which no worker ran. `"once"` spawns one task, for
+            the latest of them, and `"skip"` does so only if that time is at most a minute ago. Both log how
+            many times they leave out. `"all"` spawns a task for each, which you need if a task handles only
+            the period of its `ctx.scheduled_for`.
         overlap: What happens at a due time while an earlier task of the schedule is at work. `"wait"` holds
             the due time, `"allow"` spawns another task at once, and `"skip"` spawns none.
 
@@ -117,7 +117,7 @@ class Cron:
     _: KW_ONLY
     tz: str
     """The zone's IANA name."""
-    missed: Missed | None
+    missed: Missed
     overlap: Overlap
 
     def __init__(
@@ -125,7 +125,7 @@ class Cron:
         expression: str,
         *,
         tz: str | tzinfo = "UTC",
-        missed: Missed | None = None,
+        missed: Missed = "once",
         overlap: Overlap = "wait",
     ) -> None:
         fields, own_zone = split_zone(check_name(expression, "expression"))
@@ -195,12 +195,10 @@ class Every:
 
     interval: float | timedelta
     _: KW_ONLY
-    missed: Missed | None
+    missed: Missed
     overlap: Overlap
 
-    def __init__(
-        self, interval: Duration, *, missed: Missed | None = None, overlap: Overlap = "wait"
-    ) -> None:
+    def __init__(self, interval: Duration, *, missed: Missed = "once", overlap: Overlap = "wait") -> None:
         seconds = seconds_of(_bare_interval(interval) if isinstance(interval, str) else interval, "interval")
         if not _MIN_INTERVAL_SECONDS <= seconds <= _MAX_INTERVAL_DAYS * 86_400:
             raise InvalidValue(
@@ -260,6 +258,14 @@ def times_to_run(
     return [] if skipped else [latest], timing.after(now)
 
 
+def count_times(timing: Cron | Every, first: datetime, end: datetime, most: int) -> int:
+    """Count the due times from `first`, which is one of them, until just before `end`. Stop at `most`."""
+    count = 0
+    while first < end and count < most:
+        first, count = timing.after(first), count + 1
+    return count
+
+
 def _bare_interval(text: str) -> str:
     """Return the duration in a text such as `every 15m`.
 
@@ -277,7 +283,7 @@ def _bare_interval(text: str) -> str:
 
 
 def _check_rules(missed: object, overlap: object) -> None:
-    if missed is not None and (not isinstance(missed, str) or missed not in get_args(Missed)):
+    if not isinstance(missed, str) or missed not in get_args(Missed):
         raise InvalidValue(f"missed must be 'once', 'all' or 'skip', not {shown(missed)}")
     if not isinstance(overlap, str) or overlap not in get_args(Overlap):
         raise InvalidValue(f"overlap must be 'wait', 'allow' or 'skip', not {shown(overlap)}")

@@ -1,6 +1,7 @@
 """Schedules that hold a due time while an earlier task is at work, which is the default."""
 
 import asyncio
+import re
 import threading
 from datetime import timedelta
 
@@ -34,26 +35,53 @@ def export(sandbox, app, done):
     return export
 
 
+def left_out(caplog) -> list[str]:
+    return re.findall(r"schedule 'export' has left out (.+?) missed time", caplog.text)
+
+
 @pytest.mark.parametrize(
     ("options", "hours"),
     [
-        ({}, [10, 11, 12, 13, 14]),
+        ({}, [10, 13, 14]),
         ({"missed": "all"}, [10, 11, 12, 13, 14]),
         ({"missed": "once"}, [10, 13, 14]),
         ({"missed": "skip"}, [10, 14]),
     ],
     ids=str,
 )
-def test_a_task_with_a_context_gets_every_held_time_unless_missed_decides(
-    sandbox, app, schedule, export, done, options, hours
+def test_a_task_with_a_context_gets_the_latest_held_time_unless_missed_decides(
+    sandbox, app, schedule, export, done, options, hours, caplog
 ):
     schedule("export", Every("1h", **options), export)
     sandbox.advance(hours=4, minutes=30)
-    assert len(app.find(name="export")) == 1
+    assert (len(app.find(name="export")), left_out(caplog)) == (1, [])
     app.engine.resume_queue("exports")
     sandbox.advance(hours=1)
     assert done == hours
+    assert left_out(caplog) == ([str(5 - len(hours))] if len(hours) < 5 else [])
     assert row(app).held_since is None
+
+
+@pytest.mark.parametrize(("hours", "logged"), [(1, []), (2, ["1"]), (49, ["48"]), (9000, ["at least 1,000"])])
+def test_the_log_counts_the_times_that_downtime_has_left_out(engine, path, clock, caplog, hours, logged):
+    app = Dura(path)
+    app.use(engine)
+    app.schedule("export", Every("1h"), app.task(name="export")(lambda: None))
+    scheduler = Scheduler(app.engine, app.name, app.schedules, app.tasks)
+    clock.advance(hours * 3600)
+    scheduler.turn()
+    scheduler.turn()
+    assert (len(app.find(name="export")), left_out(caplog)) == (1, logged)
+
+
+def test_a_schedule_that_was_stored_without_missed_gets_the_latest_held_time(sandbox, app, export, done):
+    app.add_schedule("export", Every("1h"), export)
+    as_in_dura_3 = """UPDATE dura_schedules SET value = replace(value, '"once"', 'null')"""
+    app.engine.database.write(lambda tx: tx.execute(as_in_dura_3))
+    sandbox.advance(hours=4, minutes=30)
+    app.engine.resume_queue("exports")
+    sandbox.drain()
+    assert done == [10, 13]
 
 
 def test_a_task_without_a_context_gets_the_latest_held_time(sandbox, app, schedule, done):
@@ -91,9 +119,9 @@ def test_a_held_time_is_shown_and_becomes_a_warning_whose_advice_works(sandbox, 
 
 @pytest.mark.parametrize("overlap", ["wait", "allow"])
 def test_held_times_survive_a_deploy(sandbox, app, export, done, overlap):
-    app.add_schedule("export", Every("1m"), export)
+    app.add_schedule("export", Every("1m", missed="all"), export)
     sandbox.advance(minutes=130)
-    app.add_schedule("export", Every("1m", overlap=overlap), export)
+    app.add_schedule("export", Every("1m", missed="all", overlap=overlap), export)
     app.engine.resume_queue("exports")
     sandbox.drain()
     assert len(done) == 130

@@ -23,4 +23,4 @@ def test_a_timing_keeps_its_source_and_its_hints(timing: Cron | Every) -> None:
     kind = type(timing)
     assert pickle.loads(pickle.dumps(timing)) == timing
     assert f"class {kind.__name__}:" in inspect.getsource(kind)
-    assert get_type_hints(kind)["missed"] == get_type_hints(kind.__init__)["missed"] == Missed | None
+    assert get_type_hints(kind)["missed"] == get_type_hints(kind.__init__)["missed"] == Missed

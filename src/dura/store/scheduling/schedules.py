@@ -169,6 +169,15 @@ class Group(NamedTuple):
         return "added = 1 AND task_name = ?" if self.added else "name = ?"
 
 
+class LeftOut(NamedTuple):
+    """The missed due times of a schedule that get no task: those from `first` until just before `end`."""
+
+    name: str
+    timing: Cron | Every
+    first: datetime
+    end: datetime
+
+
 def read(connection: Connection, name: str) -> Schedule | None:
     """Return the schedule with this name, or None if there is none or its row is damaged."""
     rows = fetch(connection, "SELECT name, added, value FROM dura_schedules WHERE name = ?", (name,))
@@ -310,8 +319,11 @@ def _needs_serving(connection: Connection, schedule: Schedule, now: str) -> bool
     )
 
 
-def spawn_due(tx: Transaction, *names: str) -> None:
+def spawn_due(tx: Transaction, *names: str) -> list[LeftOut]:
     """Spawn the due tasks of these schedules, and store their next due times. Some may be left for another call.
+
+    Returns:
+        The missed due times that get no task.
 
     Raises:
         ActionRefused: One of the schedules cannot be read.
@@ -323,14 +335,15 @@ def spawn_due(tx: Transaction, *names: str) -> None:
         "CROSS JOIN dura_schedules s ON s.name = pick.value",
         (json.dumps(names),),
     )
-    served, times_of = 0, cache(times_to_run)
+    served, times_of, left_out = 0, cache(times_to_run), list[LeftOut]()
     for name, due_at, text, added in rows:
         schedule = _decoded(name, added, text)
         # A pool would find the schedule due again and again if its index disagreed with its JSON.
         if schedule is None or due_at != schedule.due_at:
             raise _missing(tx, name)
         if served < BATCH and _needs_serving(tx.connection, schedule, tx.now):
-            served += _serve(tx, schedule, times_of)
+            served += _serve(tx, schedule, times_of, left_out)
+    return left_out
 
 
 def record_failures(tx: Transaction, name: str, failed_at: Mapping[str, str]) -> None:
@@ -452,16 +465,19 @@ def _missing(tx: Transaction, name: str) -> ActionRefused:
 
 
 def _serve(
-    tx: Transaction, schedule: Schedule, times_of: Callable[..., tuple[Sequence[datetime], datetime]]
+    tx: Transaction,
+    schedule: Schedule,
+    times_of: Callable[..., tuple[Sequence[datetime], datetime]],
+    left_out: list[LeftOut],
 ) -> int:
     """Spawn, skip or hold each of a schedule's due times, advance it, and return how many times there were.
 
     `times_of` is `times_to_run` with a cache, since the schedules of a batch often have the same timing.
+    Missed times that get no task are added to `left_out`.
     """
     timing, held, now = schedule.timing, schedule.held, from_text(tx.now)
-    # A task with a context may be about its `scheduled_for`, so each held time needs a task of its own.
-    missed = timing.missed or ("all" if held and schedule.task.undoes else "once")
-    times, next_at = times_of(timing, missed, held.since if held else schedule.next_at, now)
+    first = held.since if held else schedule.next_at
+    times, next_at = times_of(timing, timing.missed, first, now)
     schedule.held = Held(since=next_at, task_id=None) if held and next_at <= now else None
     served = 0
     for served, time in enumerate(times, 1):
@@ -476,6 +492,10 @@ def _serve(
         else:
             schedule.held = Held(since=held.since if held and served == 1 else time, task_id=earlier)
             break
+    end = times[0] if times else next_at
+    is_still_held = schedule.held is not None and schedule.held.since == first
+    if first < end and not is_still_held:
+        left_out.append(LeftOut(schedule.name, timing, first, end))
     schedule.next_at = timing.after(now) if schedule.held else next_at
     _write(tx, schedule)
     return served
@@ -584,7 +604,10 @@ def _decoded(name: str, added: int, text: str) -> Schedule | None:
     try:
         row = json.loads(text)
         params = encode(row["task"]["params"], "the params")
-        held, missed, overlap = row.get("held"), row["missed"], row.get("overlap", "wait")
+        held, overlap = row.get("held"), row.get("overlap", "wait")
+        missed: Missed = (
+            "once" if row["missed"] is None else row["missed"]
+        )  # dura 3 stored its default as null.
         return Schedule(
             name=name,
             app=row["app"],
@@ -607,6 +630,6 @@ def _decoded(name: str, added: int, text: str) -> Schedule | None:
 
 
 @lru_cache(maxsize=1024)
-def _cron(expression: str, tz: str, missed: Missed | None, overlap: Overlap) -> Cron:
+def _cron(expression: str, tz: str, missed: Missed, overlap: Overlap) -> Cron:
     """Return a cached `Cron`, since many schedules share an expression and validating it is slower than a spawn."""
     return Cron(expression, tz=tz, missed=missed, overlap=overlap)
