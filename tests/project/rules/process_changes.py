@@ -103,6 +103,8 @@ def settings():
     for name in ("stdin", "stdout", "stderr"):
         for option in ("encoding", "errors", "line_buffering"):
             yield f"sys.{name}.{option}", getattr(getattr(sys, name), option)
+        buffer = getattr(sys, name).buffer
+        yield f"sys.{name}.buffer.raw.write", "write" in vars(getattr(buffer, "raw", buffer))
     os.umask(umask := os.umask(0o022))
     signal.set_wakeup_fd(wakeup := signal.set_wakeup_fd(-1))
     yield "random", random.getstate()

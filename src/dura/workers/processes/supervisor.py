@@ -40,7 +40,7 @@ from typing import Any, Final, NamedTuple
 
 from dura.base.log import logger_of
 from dura.base.runtime.locks import Lock
-from dura.base.system.files.std_streams import flush_each_line
+from dura.base.system.files.std_streams import prepare_worker_streams
 from dura.base.system.processes import memory
 from dura.base.system.processes.multiprocessing_children import (
     Connection,
@@ -590,7 +590,7 @@ class Supervisor:
 def run_child(connection: Connection, parent: int, share: bytes, max_memory: int | None = None) -> None:
     """Run some of the pool's workers in this process, until the parent says to stop or is gone."""
     mark_programs()
-    flush_each_line()
+    prepare_worker_streams()
     if os.isatty(0):
         sys.stdin = open(0, closefd=False)  # noqa: SIM115 - multiprocessing has closed it, but `breakpoint()` needs it
     # Install a no-op handler instead of SIG_IGN, which the subprocesses of tasks would inherit.

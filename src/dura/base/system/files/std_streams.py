@@ -6,7 +6,9 @@ import io
 import os
 import stat
 import sys
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TextIO
 
 _PLAIN_SIGNS: Final = {
@@ -43,8 +45,17 @@ def prepare_streams() -> None:
             stream.reconfigure(errors=errors)  # type: ignore[union-attr]
 
 
-def flush_each_line() -> None:
-    """Make standard output write each line at once, also to a file or a pipe. Standard error does that already."""
+def prepare_worker_streams() -> None:
+    """Make standard output write each line at once, and make both streams drop their text if nobody reads it.
+
+    Otherwise, each `print` would fail its task once the terminal or the pipe has closed.
+    """
+    for stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
+        # The file is changed in place, because log handlers and libraries keep references to the streams.
+        buffer = getattr(stream, "buffer", None)
+        file = getattr(buffer, "raw", buffer)
+        if isinstance(file, io.FileIO):
+            vars(file).setdefault("write", partial(_write_or_drop, file.write))
     # If the application has replaced `sys.stdout`, the replacement often passes its text on to the original.
     for stream in (sys.stdout, sys.__stdout__):
         with suppress(AttributeError, OSError, ValueError):
@@ -88,6 +99,16 @@ class _Output(io.FileIO):
             if sys.platform == "win32" and error.errno == errno.EINVAL:
                 raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) from error
             raise
+
+
+def _write_or_drop(write: Callable[[Any], int], content: Any) -> int:
+    try:
+        return write(content)
+    except OSError as error:
+        # A terminal that has closed reports `EIO`, and a closed pipe on Windows `EINVAL`.
+        if not isinstance(error, ConnectionError) and error.errno not in (errno.EIO, errno.EINVAL):
+            raise
+        return memoryview(content).nbytes
 
 
 def _reopened(stream: Any) -> TextIO:
