@@ -15,7 +15,7 @@ from dura.app.definitions import store_override
 from dura.app.definitions.task_definition import Application, Definition
 from dura.app.handler import Handler
 from dura.app.periodic_jobs import Cleaner, Pacer
-from dura.base.argument_checks import seconds_of
+from dura.base.argument_checks import check_seconds, seconds_of
 from dura.base.log import logger_of
 from dura.base.runtime.context_managers import asynccontextmanager, contextmanager
 from dura.base.runtime.locks import LATE_PATCH, is_patched_late
@@ -23,12 +23,13 @@ from dura.base.runtime.threads import new_thread
 from dura.base.store_address import without_password
 from dura.base.system.processes.signals import join_interruptibly
 from dura.errors import EngineError, InvalidValue, shown
-from dura.parsing.durations import Duration
+from dura.parsing.durations import DEFAULT_LEASE_SECONDS, Duration
 from dura.parsing.numbers import parse_size
 from dura.store.maintenance.retention import Option, Rule
 from dura.store.scheduling.first_schedule_query import has_added_schedules
 from dura.store.spawning import task_rules
 from dura.store.spawning.task_rules import Declaration, Rules
+from dura.workers.background.burst import Burst
 from dura.workers.background.job_runner import Runner
 from dura.workers.background.periodic_jobs import Offering
 from dura.workers.pool import SHUTDOWN_GRACE_SECONDS, prepare_pool
@@ -156,17 +157,23 @@ def run(
     processes: int,
     supervise: bool,
     max_memory: int | str | None,
+    lease: Duration = DEFAULT_LEASE_SECONDS,
+    burst: bool = False,
     **given: Any,
 ) -> None:
-    """Implement `Dura.run`."""
+    """Implement `Dura.run`. With `burst`, the pool also stops once nothing is due or running."""
+    lease_seconds = check_seconds(seconds_of(lease, "lease"), "lease", positive=True)
     try:
         most = None if max_memory is None else parse_size(str(max_memory))
     except ValueError:
         raise InvalidValue(
             f'max_memory must be a number of bytes, or a size such as "500M" or "2G", not {shown(max_memory)}'
         ) from None
+    pool_state = new_pool_state(
+        app, claim_timeout_secs=lease_seconds, stop_seconds=_STOP_SECONDS if grace is None else 0, **given
+    )
     pool = prepare_pool(
-        new_pool_state(app, stop_seconds=_STOP_SECONDS if grace is None else 0, **given),
+        pool_state,
         workers,
         count_name="workers",
         processes=processes,
@@ -174,11 +181,14 @@ def run(
         max_memory=most,
         shutdown_grace_secs=SHUTDOWN_GRACE_SECONDS if grace is None else _grace_seconds(grace),
     )
-    pool(periodic_jobs(app))
+    pool(periodic_jobs(app, burst_of=pool_state if burst else None))
 
 
-def periodic_jobs(app: Application) -> Runner:
-    """Store the schedules that the code declares, and return the scheduler, the pacer and the cleaner of a pool."""
+def periodic_jobs(app: Application, *, burst_of: PoolState | None = None) -> Runner:
+    """Store the schedules that the code declares, and return the scheduler, the pacer and the cleaner of a pool.
+
+    The jobs stop the pool `burst_of` once nothing is due or running.
+    """
     engine = app.engine
     scheduler = scheduling.Scheduler(engine, app.name, app.schedules, app.tasks) if app.schedules else None
 
@@ -193,7 +203,7 @@ def periodic_jobs(app: Application) -> Runner:
         return scheduler.turn()
 
     jobs = Runner(engine)
-    jobs.add("scheduler", serve_schedules)
+    jobs.add("scheduler", serve_schedules if burst_of is None else Burst(burst_of, serve_schedules).turn)
     jobs.add("pacer", Pacer(engine, app.tasks).close_gaps)
     if (cleaner := cleaner_of(app)) is not None:
         jobs.add("cleaner", partial(cleaner.turn, jobs.between_batches))

@@ -178,6 +178,8 @@ class PoolState:
         """The claims whose handlers are executing."""
         self.workers: set[PoolWorker] = set()
         """The pool's workers that are inside `Worker.work`."""
+        self.pids: Sequence[int] = ()
+        """The ids of the processes that run the pool's workers. It is empty while one of them starts."""
         self.lender: Places | None = None
         """Passes the places of workers to other threads. The pool sets it before it creates its workers."""
         self.async_runs: AsyncRunner | None = None

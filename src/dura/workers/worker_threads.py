@@ -140,6 +140,7 @@ class WorkerThreads:
             if async_runs is not None and 0 < len(pool_state.async_names) < len(pool_state.runnable_names):
                 claimer = new_thread("dura-async-claims", async_runs.claims.work)
                 claimer.start()
+            pool_state.pids = [self._pid]
             jobs.start()
             logger.info("%d workers on %s", len(ids), database.path)
             self.watch(lambda: pool_state.stop_event.is_set() or signals.poll_count() > 0)

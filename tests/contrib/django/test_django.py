@@ -119,6 +119,15 @@ def test_processes_of_a_worker_set_django_up_and_commands_find_the_store(project
 
 
 @pytest.mark.sqlite
+def test_a_burst_runs_what_is_due_and_exits(project: Project) -> None:
+    with closing(DurableEngine(project.store)) as engine:
+        engine.spawn_task(name="shop.tasks.process_id", params={})
+        project.manage("dura", "worker", "--burst")
+        assert engine.task_counts_by_state() == {"completed": 1}
+    assert "Leave out one" in project.manage("dura", "worker", "--burst", "--reload", code=2)
+
+
+@pytest.mark.sqlite
 def test_a_worker_reloads_changed_tasks(project: Project) -> None:
     with closing(DurableEngine(project.store)) as engine, project.worker("--reload"):
         old, new = (engine.spawn_task(name=f"shop.tasks.{name}", params={}) for name in ("echo", "new"))

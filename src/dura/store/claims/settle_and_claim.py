@@ -17,6 +17,7 @@ from dura.base.states import State
 from dura.db.backend import Backend
 from dura.db.concurrency.cleanup_after_interrupt import start_clean_up
 from dura.db.connection import Connection
+from dura.db.damaged_values import fetch
 from dura.db.settlement import Settlement
 from dura.db.tables.moved_marker import STORED_MARK
 from dura.db.transaction import Transaction, claims_version
@@ -250,6 +251,12 @@ def unreceived_claims(connection: Connection, worker_id: str) -> list[tuple[str,
         (worker_id,),
     ).fetchall()
     return [(run_id, token) for run_id, token in held if not is_received(run_id, token)]
+
+
+def busy_workers(connection: Connection) -> list[str]:
+    """Return the id of the worker of each running run."""
+    rows = fetch(connection, "SELECT claimed_by FROM runs INDEXED BY runs_running WHERE state = 'running'")
+    return [str(worker_id) for (worker_id,) in rows]
 
 
 def give_back_unreceived(tx: Transaction, claims: Sequence[tuple[str, int]]) -> None:

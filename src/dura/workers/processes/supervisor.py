@@ -373,6 +373,8 @@ class Supervisor:
                 self._start_due()
                 self._watch()
                 self._replace_unhealthy(time.monotonic())
+                are_ready = all(child.ready_at is not None for child in self._children)
+                self._pool_state.pids = [child.pid for child in self._children] if are_ready else ()
             self._stop(Stop(is_of_pool=True, overtime=max(self._grace, self._pool_state.stop_seconds)))
         except BaseException:
             # A second signal, or Ctrl-C in an application that handles signals itself.

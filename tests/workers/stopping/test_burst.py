@@ -1,0 +1,114 @@
+"""`dura worker --burst` runs what is due, and exits once nothing is due or running."""
+
+from datetime import timedelta
+
+import pytest
+
+from dura import Dura, DurableEngine, Every
+from support.processes.waiting import wait_until
+
+_SHOP = """
+import asyncio, os, time
+from pathlib import Path
+from dura import Context, Dura, Every, RetryAfter
+
+app = Dura(os.environ["SHOP_STORE"])
+
+@app.task
+def slow():
+    time.sleep(1)
+
+@app.task
+async def slow_async():
+    await asyncio.sleep(1)
+
+@app.task
+def parent(ctx: Context):
+    slow.spawn().result()
+    slow_async.spawn().result()
+    slow.spawn()
+
+@app.task
+def later():
+    raise RetryAfter("1h")
+
+@app.task(attempts=1)
+def broken():
+    raise KeyError
+
+@app.task
+def dies_once():
+    if not Path("died").exists():
+        Path("died").touch()
+        os._exit(9)
+
+@app.task
+def hangs():
+    Path("hangs").touch()
+    time.sleep(3600)
+"""
+
+
+@pytest.fixture
+def worker(store, start, tmp_path, monkeypatch):
+    monkeypatch.setenv("SHOP_STORE", store.db_path)
+    (tmp_path / "shop.py").write_text(_SHOP)
+    return lambda *options: start("-m", "dura", "worker", "shop", *options)
+
+
+def spawn(store, *names, **options):
+    for name in names:
+        store.spawn_task(name=name, params={}, **options)
+
+
+@pytest.mark.parametrize("processes", ["1", "2"])
+def test_it_runs_a_family_of_ordinary_and_async_tasks_to_its_end(worker, store, processes):
+    spawn(store, "parent")
+    program = worker("--burst", "--processes", processes)
+    assert program.end() == 0, program.log
+    assert store.task_counts_by_state() == {"completed": 4}
+
+
+def test_it_does_not_wait_for_what_it_cannot_run_now(worker, store):
+    spawn(store, "later", "broken", "unknown")
+    spawn(store, "slow", queue="other")
+    spawn(store, "slow", queue="paused")
+    store.pause_queue("paused")
+    assert worker("--burst", "--queue=default", "--queue=paused").end() == 0
+    counts = store.task_counts_by_state()
+    assert (counts["failed"], counts.keys() - {"pending", "sleeping"}) == (1, {"failed"})
+
+
+def test_it_does_not_wait_for_the_task_of_a_living_pool(worker, store, tmp_path):
+    spawn(store, "hangs")
+    worker()
+    wait_until((tmp_path / "hangs").exists)
+    assert worker("--burst").end() == 0
+    assert store.task_counts_by_state() == {"running": 1}
+
+
+@pytest.mark.parametrize("is_supervised", [False, True])
+def test_it_finishes_the_task_of_a_dead_process(worker, store, is_supervised):
+    spawn(store, "dies_once")
+    if not is_supervised:
+        assert worker("--burst").end() == 9
+    assert worker("--burst", *["--supervise"] * is_supervised).end() == 0
+    assert store.task_counts_by_state() == {"completed": 1}
+
+
+@pytest.mark.sqlite
+def test_it_runs_each_missed_time_of_a_schedule_that_keeps_them(worker, store):
+    then = store.now() - timedelta(days=2 * 366)
+    app = Dura(store.db_path)
+    app.use(DurableEngine(store.db_path, clock=lambda: then))
+    app.add_schedule("yearly", Every("366d", missed="all"), app.task(name="slow")(lambda: None))
+    app.engine.close()
+    assert worker("--burst").end() == 0
+    assert store.task_counts_by_state() == {"completed": 2}
+
+
+def test_a_module_that_its_processes_cannot_import_is_an_error(worker, tmp_path):
+    (tmp_path / "shop.py").write_text(
+        f"{_SHOP}\nimport multiprocessing as m\nassert m.current_process().name == 'MainProcess'"
+    )
+    assert worker("--burst", "--supervise").end() != 0
