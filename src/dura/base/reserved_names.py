@@ -195,6 +195,6 @@ QUEUE_LOCK: Final = "dura.queue:"
 """The prefix of the PostgreSQL lock names for queues that have a concurrency limit."""
 
 
-def schedule_key(schedule: str, run: str = "") -> str:
-    """Return the idempotency key of a task that a schedule spawns. Without `run`, return the keys' common prefix."""
+def schedule_key(schedule: str, run: str) -> str:
+    """Return the idempotency key of a task that a schedule spawns."""
     return f"schedule:{schedule}@{run}"

@@ -9,7 +9,7 @@ from typing import Any
 from dura.base.system.files.std_streams import is_terminal
 from dura.base.text.display import number, plural, printable, short_id
 from dura.cli.command import CommandFailed, Exit
-from dura.cli.open_and_print import matching_tasks, open_engine, open_monitor, say_json, warn_of_longer_keys
+from dura.cli.open_and_print import matching_tasks, open_engine, open_monitor, say_json
 from dura.cli.output import first_lines, note, progress, say
 from dura.cli.run_action import require_yes
 from dura.engine import actor_of
@@ -81,11 +81,7 @@ def _matching(args: Namespace, conditions: tuple[Condition, ...]) -> set[str]:
         for each in conditions
     )
     with open_monitor(args) as monitor:
-        keys = {
-            task.task_id: task.idempotency_key for task in matching_tasks(monitor, TaskQuery(where=where))
-        }
-    warn_of_longer_keys(conditions, keys.values())
-    return set(keys)
+        return {task.task_id for task in matching_tasks(monitor, TaskQuery(where=where))}
 
 
 def _cutoffs(engine: DurableEngine, age: Condition) -> Cutoffs:

@@ -6,7 +6,7 @@ Commands that only show something read through `Monitor`, so no file is created 
 import re
 import sys
 from argparse import Namespace
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from time import sleep
@@ -25,7 +25,7 @@ from dura.monitor.format.format_values import is_cut, json_lines
 from dura.monitor.format.json_output import escaped, list_document, written
 from dura.monitor.format.table import Table
 from dura.monitor.lists.tasks.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
-from dura.records import Condition, Snapshot, TaskDetail, TaskQuery, TaskRow, Want
+from dura.records import Snapshot, TaskDetail, TaskQuery, TaskRow, Want
 from dura.redaction import MARK, Redaction
 lazy from dura.actions.perform import write_objection
 lazy from dura.engine import DurableEngine
@@ -80,9 +80,6 @@ def require_permission(args: Namespace, *, ask_server: bool = False) -> None:
 
 _PAGE: Final = 1_000
 """Number of tasks read per transaction. Paging lets writers checkpoint the write-ahead log in between."""
-
-_EDGE: Final = r"(?!(?<=[^\W_])[^\W_])"
-"""A regular expression that matches any position that is not between two letters or digits."""
 
 _CLAIM: Final = re.compile(r"(?s)(?P<run>.+)@(?P<token>\d{1,18})[^\w@]*")
 
@@ -142,25 +139,6 @@ def find_task(monitor: Finder, part: str) -> Found:
         raise CommandFailed(ambiguous_id(part, found))
     task = found[0]
     return Found(task, task.run_id if part in task.task_id else part)
-
-
-def warn_of_longer_keys(terms: Iterable[Condition], keys: Collection[str | None]) -> bool:
-    """Warn if a `key:` term matched only part of a word or number in one of `keys`, and return whether it did.
-
-    For example, `key:order:1` also matches `order:12`.
-    """
-    for term in terms:
-        if term.field == "key" and not term.negated and "*" not in "".join(term.values):
-            whole = re.compile(f"(?i){_EDGE}(?:{'|'.join(map(re.escape, term.values))}){_EDGE}")
-            if other := next((key for key in keys if key and not whole.search(key)), None):
-                exact = f"key={term.values[0]}"
-                note(
-                    "warning: `key:` matches any part of an idempotency key, so the filter also matches "
-                    f"{other!r}. To name only the task with the exact key, write {exact!r} where a command "
-                    "accepts an id."
-                )
-                return True
-    return False
 
 
 def matching_tasks(monitor: Monitor, query: TaskQuery) -> Iterator[TaskRow]:

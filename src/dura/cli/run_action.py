@@ -34,7 +34,6 @@ from dura.cli.open_and_print import (
     open_monitor,
     say_json,
     tell,
-    warn_of_longer_keys,
 )
 from dura.cli.output import ask, complain, first_lines, note, progress, say
 from dura.errors import ActionRefused, StoreError
@@ -254,12 +253,9 @@ def confirmed(
 
     Return the requests, with the plans that were computed for the prompt attached.
     """
-    has_other_keys = warn_of_longer_keys(
-        getattr(args, "filter", None) or (), [each.task.idempotency_key for each in targets]
-    )
     if getattr(args, "yes", True) or not requests or not is_terminal(sys.stdin):
         return requests
-    first, is_single = requests[0], len(requests) == 1 and not has_other_keys
+    first, is_single = requests[0], len(requests) == 1
     is_single_cancel = is_single and isinstance(first, Cancel)
     if is_single and not isinstance(first, Requeue | Answer | Cancel):
         return requests

@@ -148,11 +148,12 @@ The first of these that applies is used:
 - The step that finished last. For a failed task, undo steps are skipped.
 """
 
-_EVENT: Final = f"""
-    (SELECT group_concat(w.event_name, char(10)) FROM runs r CROSS JOIN waits w ON w.run_id = r.run_id
-     WHERE r.run_id = t.last_attempt_run AND w.kind = '{WaitKind.EVENT}' AND {PARKED})
+_WAITS_FOR_EVENT: Final = f"""
+    (SELECT 1 FROM runs r CROSS JOIN waits w ON w.run_id = r.run_id
+     WHERE r.run_id = t.last_attempt_run AND w.kind = '{WaitKind.EVENT}' AND {PARKED}
+     AND +w.event_name {{comparison}} LIMIT 1) IS NOT NULL
 """  # noqa: S608 - constants
-"""SQL for the names of the application's events that the task `t` sleeps on, one per line."""
+"""SQL for whether the task `t` sleeps on an event of the application whose name meets `{comparison}`."""
 
 _CHANGED_BY: Final = "t.task_id IN (SELECT target FROM dura_audit_targets WHERE entry_id = {entry})"
 """SQL for whether the task `t` was changed by the bulk action whose audit key is `{entry}`."""
@@ -160,10 +161,11 @@ _CHANGED_BY: Final = "t.task_id IN (SELECT target FROM dura_audit_targets WHERE 
 _COMPARED_WHOLE: Final = {
     "name": "t.task_name",
     "queue": "t.queue",
+    "key": GIVEN_KEY,
     "step": _STEP,
     "worker": "(SELECT x.claimed_by FROM runs x WHERE x.run_id = t.last_attempt_run)",
 }
-_SEARCHED: Final = {"id": "t.task_id", "key": GIVEN_KEY, "event": _EVENT, "parent": "t.parent_id"}
+_SEARCHED: Final = {"id": "t.task_id", "parent": "t.parent_id"}
 
 
 def matches(
@@ -242,16 +244,21 @@ def _alike(name: str, value: str, error: str, bind: Binder) -> str:
         return _CHANGED_BY.format(entry=bind(pasted_id(value)))
     if name == "meta":
         return _in_meta(value, bind)
+    if name == "event":
+        return _WAITS_FOR_EVENT.format(comparison=_whole_comparison(value, bind))
     if name in _COMPARED_WHOLE:
-        if "*" in value:
-            return f"{_COMPARED_WHOLE[name]} GLOB {bind(glob(value))}"
-        return f"{_COMPARED_WHOLE[name]} = {bind(value)}"
+        return f"{_COMPARED_WHOLE[name]} {_whole_comparison(value, bind)}"
     if name != "error" and name not in _SEARCHED:
         raise InvalidValue(f"tasks have no field {name!r} to filter by")
     if name in ("id", "parent"):
         value = "*".join(map(pasted_id, value.split("*")))
     found_by = contains(error if name == "error" else _SEARCHED[name], value, bind, wildcard=True)
     return f"({found_by} OR t.last_attempt_run = {bind(value)})" if name == "id" else found_by
+
+
+def _whole_comparison(value: str, bind: Binder) -> str:
+    """Return the operator and operand that compare a whole text with `value`, in which `*` is a wildcard."""
+    return f"GLOB {bind(glob(value))}" if "*" in value else f"= {bind(value)}"
 
 
 def _in_meta(text: str, bind: Binder) -> str:

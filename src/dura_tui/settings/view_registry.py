@@ -92,7 +92,7 @@ VIEW_SPECS: Final = (
         help="what sleeping tasks wait for, and until when",
         drawn_by="simple_lists:SleepingView",
         tables=(SLEEPING,),
-        filter=ViewFilter((*_RUN_FIELDS, "event"), _OF_A_TASK, "name:import_* event:approved age>1h"),
+        filter=ViewFilter((*_RUN_FIELDS, "event"), _OF_A_TASK, "name:import_* event:approved* age>1h"),
     ),
     ViewSpec(
         name="tasks",

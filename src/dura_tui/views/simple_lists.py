@@ -571,7 +571,7 @@ class SchedulesView(ListView[ScheduleRow]):
 
     def open(self) -> None:
         if (row := self.table.record) is not None:
-            self.post_message(View.ShowList("tasks", f"key:{quoted(schedule_key(row.name))}"))
+            self.post_message(View.ShowList("tasks", f"key:{quoted(schedule_key(row.name, '*'))}"))
 
 
 class AuditView(PagedView[AuditRow, AuditQuery]):

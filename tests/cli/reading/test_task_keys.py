@@ -50,12 +50,18 @@ def test_a_task_that_has_passed_its_key_on_is_still_listed_with_it(dura, order, 
     assert new.task_id in dura("requeue", path, old.task_id).err
 
 
-@pytest.mark.parametrize(("part", "warns"), [("order:1", True), ("order:", False), ("order:1*", False)])
-def test_a_filter_that_cuts_a_number_warns_and_still_acts(dura, order, path, part, warns):
+@pytest.mark.parametrize(
+    ("pattern", "matched"),
+    [("order:1", 1), ("order:1*", 2), ("*:1", 1), ("order:", 0), ("ORDER:1", 0), ("order:?*", 0)],
+)
+def test_a_filter_acts_only_on_tasks_whose_whole_key_matches(dura, order, path, pattern, matched):
     handles = order("order:1"), order("order:12")
-    assert ("also matches 'order:12'" in dura("cancel", path, "--filter", f"key:{part}").err) == warns
-    assert [each.status() for each in handles] == ["cancelled"] * 2
-    assert ("also matches 'order:12'" in dura("cleanup", path, "--filter", f"key:{part}").err) == warns
+    dura("cancel", path, "--filter", f"key:{pattern}")
+    assert [each.status() for each in handles] == ["cancelled"] * matched + ["pending"] * (2 - matched)
+    dura("cancel", path, "--filter", "name:order")
+    dura("cleanup", path, "--filter", f"key:{pattern}")
+    left = dura("tasks", path, "--filter", "order:1", "--json").json["tasks"]
+    assert {each["task_id"] for each in left} == {each.task_id for each in handles[matched:]}
 
 
 def test_a_bare_key_that_is_too_short_for_an_id_gets_advice(dura, order, path):

@@ -1,5 +1,6 @@
 """What filters find among tasks, leases, sleeping runs, approvals and failures, in new and old stores."""
 
+import asyncio
 import operator
 import shutil
 from datetime import datetime, timedelta
@@ -11,13 +12,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dura import DurableEngine, RetryStrategy
+from dura import AsyncContext, Dura, DurableEngine, RetryStrategy
 from dura.base.states import State
 from dura.errors import InvalidValue
 from dura.filters import parse
 from dura.filters.fields import FIELDS, TASK_FIELDS
 from dura.monitor import Monitor
 from dura.records import Condition, FailureKey, Snapshot, TaskQuery, TaskRow, Want
+from dura.testing import Sandbox
 from monitor.lists import monitored
 from monitor.lists.monitored import park
 from support.stores.claims import claim, started
@@ -76,7 +78,8 @@ FOUND = (
     ("-queue:mail state:sleeping", "later retried"),
     ("state:failed,completed", "import_a old"),
     ("-state:failed,completed,sleeping", "odd[1]? runs"),
-    ("key:ORD", "old"),
+    ("key:ord_1", "old"),
+    ("key:ord,ORD_1", ""),
     ("key:*_1", "old"),
     ("key:*_", ""),
     ("error:timeout", "import_a"),
@@ -94,8 +97,9 @@ FOUND = (
     ("attempts>1", "retried"),
     ("attempts:1 age<1m", "import_a later odd[1]? runs waits"),
     ("worker:web1*", "runs"),
-    ("event:APPROVED", "waits"),
-    ("-event:approved state:s", "later retried"),
+    ("event:approved:ord_7", "waits"),
+    ("event:approved,APPROVED:*", ""),
+    ("-event:approved* state:s", "later retried"),
     ("ännä", "old"),
     ('"say \\"hi\\""', "odd[1]?"),
     ("name:old name:odd*", ""),
@@ -147,7 +151,7 @@ def test_lists_of_runs_are_filtered_in_the_store(shop: DurableEngine, monitor: M
     assert [row.name for row in look(monitor, "name:later", sleepers=1).sleepers] == ["later"]
     assert [row.name for row in look(monitor, "worker:web1* age<1m", leases=1).leases] == ["runs"]
     assert look(monitor, "worker:web2*", leases=9).leases == ()
-    assert [row.name for row in look(monitor, "queue:mail event:ord_7", approvals=1).approvals] == ["waits"]
+    assert [row.name for row in look(monitor, "queue:mail event:*ord_7", approvals=1).approvals] == ["waits"]
     unmatched = look(monitor, "name:other", approvals=9)
     assert (unmatched.approvals, unmatched.waiting) == ((), 1)
 
@@ -224,7 +228,7 @@ VALUES = {
     "name": ["old", "o*", "*a*", "odd[1]?", "OLD", "none", "*"],
     "queue": ["mail", "m*l", "default", "x"],
     "state": [state.value for state in State],
-    "key": ["ord", "ORD_1", "o*1", "%", "x"],
+    "key": ["ord", "ord_1", "ORD_1", "o*1", "%", "x"],
 }
 
 CONDITIONS = st.one_of(
@@ -260,19 +264,11 @@ def holds(condition: Condition, task: TaskRow, now: datetime) -> bool:
     text = {"name": task.name, "queue": task.queue, "state": task.state, "key": task.idempotency_key}[
         condition.field
     ]
-    return (
-        any(alike(text, value, part=condition.field == "key") for value in condition.values)
-        != condition.negated
-    )
+    return any(alike(text, value) for value in condition.values) != condition.negated
 
 
-def alike(text: str | None, value: str, *, part: bool) -> bool:
-    if text is None:
-        return False
-    if part:
-        text, value = text.lower(), value.lower()
-    pattern = value.replace("[", "[[]").replace("?", "[?]")
-    return fnmatchcase(text, pattern) or (part and "*" not in value and value in text)
+def alike(text: str | None, value: str) -> bool:
+    return text is not None and fnmatchcase(text, value.replace("[", "[[]").replace("?", "[?]"))
 
 
 @pytest.mark.parametrize("sort", ["newest", "name"])
@@ -376,3 +372,24 @@ def test_a_release_file_is_filtered_like_the_same_file_upgraded(tmp_path: Path, 
                 Want(where=parse(line), leases=9, sleepers=9, failure_groups="error", known=True)
             )
             assert old_look.truncated == ()
+
+
+def test_a_task_that_waits_for_several_events_is_found_by_each_of_them(tmp_path: Path) -> None:
+    app = Dura(tmp_path / "store.db")
+
+    @app.task
+    async def both(ctx: AsyncContext) -> None:
+        await asyncio.gather(ctx.wait_for_event("paid:1"), ctx.wait_for_event("packed:12"))
+
+    with Sandbox() as sandbox:
+        both.spawn()
+        sandbox.drain()
+        with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
+            for line in (
+                "event:paid:1",
+                "event:packed:12",
+                "event:pac*",
+                "-event:packed:1",
+                "-event:pa*1*12",
+            ):
+                assert names(monitor, line) == "both", line

@@ -49,6 +49,13 @@ def names(monitor: Monitor, line: str, **query: Any) -> str:
     return " ".join(task.name for task in found(monitor, line, **query))
 
 
+def actors_like(monitor: Monitor, part: str) -> set[str]:
+    query = AuditQuery(where=parse(f"actor:{quoted(part)}", ["actor"]), limit=200)
+    page = monitor.snapshot(Want(audit_query=query)).audit_page
+    assert page is not None
+    return {entry.actor for entry in page.entries}
+
+
 def change(path: Address, statement: str, *values: str) -> None:
     with plain(path) as connection:
         connection.execute(statement, values)
@@ -85,8 +92,8 @@ def test_every_spelling_finds_every_other_in_names_keys_and_parameters(
             assert [task.queue for task in found(monitor, "", text=word)] == [f"q{group}"] * 4 * len(
                 spellings
             )
-            assert len(found(monitor, f"key:{quoted(f'TO*{word}')}")) == len(spellings)
-    assert found(monitor, "Üzdemir") == found(monitor, "É.*") == found(monitor, "key:ö*r") == []
+            assert len(found(monitor, "", text=f"TO {word}")) == len(spellings)
+    assert found(monitor, "Üzdemir") == found(monitor, "É.*") == []
 
 
 def test_the_store_finds_what_python_does(engine: DurableEngine, monitor: Monitor) -> None:
@@ -96,20 +103,20 @@ def test_the_store_finds_what_python_does(engine: DurableEngine, monitor: Monito
     def word(length: int) -> str:
         return "".join(rng.choices("sSßiİıoöÖ\u0308жЖσς漢%_\\.[\n", k=length))  # noqa: RUF001
 
-    keys = {word(5) for _ in range(150)}
-    engine.spawn_many([{"name": "job", "params": None, "idempotency_key": key} for key in keys])
+    actors = {f"{word(4)}." for _ in range(150)}
+    for actor in actors:
+        engine.spawn_many([{"name": "job", "params": None}], actor=actor)
     for _ in range(60):
-        part = rng.choice([word(1), word(2), word(3), f"*{word(1)}*{word(1)}", f"{word(1)}*"])
-        tasks = found(monitor, f"key:{quoted(part)}")
-        assert {task.idempotency_key for task in tasks} == {
-            key for key in keys if contains(key, part, wildcard=True)
+        part = rng.choice([word(1), word(2), word(3), f"*{word(1)}*{word(1)}.", f"{word(1)}*"])
+        assert actors_like(monitor, part) == {
+            actor for actor in actors if contains(actor, part, wildcard=True)
         }, part
 
 
 def test_the_longest_searches_are_answered(engine: DurableEngine, monitor: Monitor) -> None:
-    engine.spawn_task(name="job", params=["ЖöΣß" * 250], idempotency_key="ö" * 200)
+    engine.spawn_many([{"name": "job", "params": ["ЖöΣß" * 250]}], actor="ö" * 200)
     assert names(monitor, "", text="жÖςẞ" * 250) == "job"
-    assert names(monitor, "key:" + "*Ö" * 40 + "*üö") == ""
+    assert actors_like(monitor, "*Ö" * 40 + "*üö") == set()
     assert not contains("ö" * 5000, "*Ö" * 40 + "*ü", wildcard=True)
 
 
@@ -124,7 +131,7 @@ def test_errors_events_state_and_audit_are_searched_in_any_case(
     park(engine, waits, "Öl", step="s")
     engine.emit_event(event_name="Übung", payload=None)
     engine.set_state(namespace="n", key="Ärger", value=1)
-    assert (names(monitor, "error:ОШИБКА"), names(monitor, "event:öL")) == ("job", "waits")
+    assert (names(monitor, "error:ОШИБКА"), names(monitor, "event:Öl")) == ("job", "waits")
     seen = monitor.snapshot(Want(events=5, events_like="übung", namespace="n", state_like="äRGER"))
     assert (len(seen.events), len(seen.state)) == (1, 1)
     assert len(monitor.snapshot(Want(approvals=5, events_like="öl")).approvals) == 1

@@ -35,7 +35,7 @@ def test_a_wait_for_the_rate_of_a_task_is_neither_a_step_nor_an_event_nor_a_prob
     assert "waits for rate limit" in site.shown(waiting[0])
     assert "dura.rate" not in site.shown(waiting[0])
     assert site.page(waiting[0]).task.steps_done == 0
-    assert site.found("step:*") == site.found("event:crm") == []
+    assert site.found("step:*") == site.found("event:*crm*") == []
     seen = site.monitor.snapshot(Want(awaited=9, approvals=9, known=True, sleepers=1))
     assert (seen.awaited, seen.approvals, seen.waiting, seen.known.events) == ((), (), 0, ())
     assert (seen.sleepers[0].step_name, seen.sleepers[0].rate.key) == (None, "crm:acme")
