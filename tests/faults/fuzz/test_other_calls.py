@@ -178,7 +178,7 @@ def test_a_retry_strategy_is_refused_or_gives_a_delay(fields: dict[str, Any], at
     try:
         strategy = RetryStrategy(**fields)
     except InvalidValue as error:
-        assert any(name in str(error) for name in (*fields, "base_seconds", "factor"))  # noqa: PT017
+        assert any(name in str(error) for name in (*fields, "kind", "base_seconds", "factor"))  # noqa: PT017
         return
     delay = delay_seconds(strategy.to_dict(), attempt)
     assert 0 <= delay < float("inf")

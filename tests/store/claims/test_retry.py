@@ -1,5 +1,6 @@
 """The delay before the next attempt, including its limits."""
 
+import copy
 import math
 import random
 from typing import Any
@@ -106,7 +107,19 @@ WRONG: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize("fields", WRONG.values(), ids=WRONG.keys())
 def test_a_strategy_that_could_not_be_carried_out_is_refused_when_made(fields: dict[str, Any]) -> None:
     with pytest.raises(InvalidValue):
-        RetryStrategy(**fields)
+        RetryStrategy(**{"kind": "fixed"} | fields)
+
+
+@pytest.mark.parametrize(
+    "numbers", [{"base_seconds": 30.0}, {"factor": 2}, {"max_seconds": 900}, {"jitter_factor": 0}]
+)
+def test_numbers_need_a_kind_unless_they_are_stored(numbers: dict[str, Any]) -> None:
+    with pytest.raises(InvalidValue, match='Add kind="fixed"'):
+        RetryStrategy(**numbers)
+    advised = RetryStrategy(kind="fixed", **numbers)
+    assert delays(advised, 1) == [30]
+    assert copy.deepcopy(advised) == advised
+    assert delay_seconds(RetryStrategy().to_dict() | numbers, 1) == delay_seconds(numbers, 1) == 0
 
 
 UNREADABLE: dict[str, Any] = {

@@ -7,8 +7,7 @@ from threading import Event
 
 import pytest
 
-import dura.engine
-from dura import Context, Dura, RetryStrategy, process_task, run_workers
+from dura import Context, Dura, process_task, run_workers
 from dura.base.log import Once
 from dura.store.steps import engine_api_steps
 from support.stores.claims import claim, started
@@ -18,8 +17,7 @@ pytestmark = pytest.mark.core
 
 @pytest.fixture
 def warnings(caplog, monkeypatch):
-    for module in dura.engine, engine_api_steps:
-        monkeypatch.setattr(module, "_warned", Once())
+    monkeypatch.setattr(engine_api_steps, "_warned", Once())
     return lambda: [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
 
 
@@ -115,24 +113,6 @@ def test_a_step_name_that_is_used_twice_warns_once_and_a_replay_never(engine, cl
         drain(engine, handler)
     assert engine.task_counts_by_state() == {"completed": 2}
     assert ["step name 'a' twice" in line for line in warnings()] == ([True] if names == "aa" else [])
-
-
-@pytest.mark.parametrize(
-    ("options", "expected"),
-    [
-        ({"base_seconds": 60}, 1),
-        ({"max_seconds": 900}, 1),
-        ({}, 0),
-        ({"base_seconds": 0}, 0),
-        ({"jitter_factor": 0}, 0),
-        ({"kind": "fixed", "base_seconds": 60}, 0),
-    ],
-)
-def test_pauses_without_a_kind_warn_once(engine, warnings, options, expected):
-    task = {"name": "job", "params": None, "retry": RetryStrategy(**options)}
-    engine.spawn_task(**task)
-    engine.spawn_many([task])
-    assert sum('kind="fixed"' in line for line in warnings()) == expected
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

@@ -50,11 +50,6 @@ def check_policy(retry: RetryStrategy | None, give_up_on: GiveUpOn) -> None:
             f"{shown(retry)}"
             + (". To set the number of tries, write attempts=N." if isinstance(retry, int) else "")
         )
-    if retry is not None and retry.kind == "none" and retry != RetryStrategy():
-        raise InvalidValue(
-            "this RetryStrategy has no kind, so there would be no delay between attempts. Add "
-            'kind="fixed" or kind="exponential".'
-        )
     if callable(give_up_on) and not isinstance(give_up_on, type):
         return
     for each in give_up_on if isinstance(give_up_on, tuple) else (give_up_on,):

@@ -91,7 +91,6 @@ def test_only_the_final_failure_is_logged_as_an_error_with_its_exception(pauses,
     ("options", "message"),
     [
         ({"retry": 5}, "retry must be a RetryStrategy"),
-        ({"retry": RetryStrategy(base_seconds=2)}, 'Add kind="fixed"'),
         ({"give_up_on": [ValueError]}, "a tuple of exception classes"),
         ({"give_up_on": int}, "an exception class"),
     ],
