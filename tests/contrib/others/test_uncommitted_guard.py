@@ -196,6 +196,37 @@ def test_a_step_that_changes_nothing_may_leave_a_transaction_open(shop, work):
     assert run_step(shop, "ordinary", lambda session: NO_CHANGES[work](shop, session)) == (None, 1)
 
 
+@pytest.mark.parametrize(
+    ("sql", "writes"),
+    [
+        ("-- it's booked\nINSERT INTO entries VALUES (2, 'a')", True),
+        ("/* one */ /* two\n */ UPDATE entries SET word = 'new'", True),
+        ("WITH free(id) AS (SELECT 2) INSERT INTO entries SELECT id, '--' FROM free", True),
+        ("with old AS (SELECT '/*') -- all\nupdate \"entries\" SET word = '*/'", True),
+        ("WITH old AS (SELECT 1) DELETE FROM entries", True),
+        ("-- DELETE FROM entries\nSELECT 1", False),
+        (
+            "WITH a AS (SELECT (replace (word, 'a', 'b')) AS word FROM entries) SELECT count(*) merge FROM a",
+            False,
+        ),
+        ("WITH a AS (SELECT '(DELETE FROM entries)') /* (INSERT INTO */ SELECT * FROM a", False),
+    ],
+)
+def test_a_write_counts_after_a_comment_or_with(shop, sql, writes):
+    database = shop.sa.create_engine(
+        shop.database.url, poolclass=shop.sa.NullPool, connect_args={"autocommit": False}
+    )
+    error, _ = run_step(shop, "ordinary", lambda each: each.exec_driver_sql(sql).close(), database.begin)
+    assert error is (True if writes else None)
+
+
+def test_a_write_that_the_driver_has_committed_does_not_count(shop):
+    sql = shop.sa.text("WITH free(id) AS (SELECT 2) INSERT INTO entries SELECT id, 'a' FROM free")
+    assert run_step(shop, "ordinary", lambda session: session.execute(sql)) == (None, 1)
+    with shop.Session() as session:
+        assert session.get(shop.Row, 2).word == "a"
+
+
 @pytest.mark.parametrize(("level", "error"), [("SERIALIZABLE", True), ("AUTOCOMMIT", None)])
 def test_a_connection_counts_like_a_session(shop, level, error):
     opened = shop.database.execution_options(isolation_level=level).begin

@@ -22,7 +22,16 @@ from dura.store.claims.claim import current
 from dura.store.waits.messages import NewMessage
 from dura.workers.django_connections import atomic_depth
 
-_WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
+_COMMENT_OR_QUOTED: Final = re.compile(
+    r"""(?sx) --[^\n]* | /\*.*?\*/ | '[^']*' | "[^"]*" | `[^`]*` | (\$\w*\$).*?\1"""
+)
+
+_WRITE: Final = re.compile(
+    r"""(?isx) \s* (?: (?:INSERT|UPDATE|DELETE|MERGE|REPLACE)\b
+    # A query may use these words as names, so after WITH they count only with the next keyword.
+    | WITH\b .*? [()] \s* (?: (?:INSERT|MERGE|REPLACE) \s+ (?:INTO|OR) | DELETE \s+ FROM | UPDATE\b .*? \bSET )\b )"""
+)
+"""Matches a statement that changes rows, once its comments and quoted parts are removed."""
 
 
 def refuse_inside_atomic(run: Execution, step: StepCall) -> None:
@@ -122,9 +131,13 @@ def _of_connections() -> None:
 
     def executed(connection: Any, cursor: Any, statement: str, _: Any, context: Any, __: Any) -> None:
         if (watch := _watch()) and (its := _transactions.get(connection)):
-            is_write = getattr(context, "is_crud", False) or _WRITE.match(statement)
+            is_write = getattr(context, "is_crud", False) or _WRITE.match(
+                _COMMENT_OR_QUOTED.sub(" ", statement)
+            )
+            # By default, sqlite3 begins no transaction for a statement with WITH, and so has committed it.
+            is_open = getattr(connection.connection.driver_connection, "in_transaction", True)
             # With RETURNING, some drivers count the rows only after they were fetched.
-            if is_write and (cursor.rowcount or cursor.description):
+            if is_write and is_open and (cursor.rowcount or cursor.description):
                 its.writers[-1].add(watch)
                 watch.written.add(its)
 
