@@ -22,7 +22,7 @@ lazy from dura.db.backend import Backend
 lazy from dura.engine import DurableEngine
 lazy from dura.records.action_previews import Plan
 lazy from dura.store.operators import rerun
-lazy from dura.store.spawning.idempotency_keys import has_other_params
+lazy from dura.store.spawning.idempotency_keys import failed_among, has_other_params
 lazy from dura.store.spawning.late_start_warning import late_start, registered_deadlines
 
 AS_STORED: Final = sentinel("AS_STORED")
@@ -124,7 +124,7 @@ class Spawn(Request):
         warning = _late_start(engine, self.target.name, max(filter(None, delays), default=None))
         differing = _differing(engine, self.tasks, refs)
         if len(refs) == 1:
-            return _one(refs[0], f"spawned {self.target.name} {refs[0].task_id}", warning, differing)
+            return _one(engine, refs[0], f"spawned {self.target.name} {refs[0].task_id}", warning, differing)
         created = sum(ref.created for ref in refs)
         text = f"spawned {plural(created, 'task')} named {self.target.name}"
         if created < len(refs):
@@ -132,7 +132,7 @@ class Spawn(Request):
         return Outcome(
             text,
             Status.DONE if created else Status.SKIPPED,
-            warning=warning,
+            warning=" ".join(filter(None, (warning, _failed_holders(engine, refs)))),
             spawned=refs,
             differing=differing,
         )
@@ -192,6 +192,7 @@ class Rerun(TaskRequest):
         ref = engine.rerun_task(self.task_id, edit=edit, actor=person(actor), reason=reason, **options)
         warning = _late_start(engine, self.target.name, options.get("available_after"))
         return _one(
+            engine,
             ref,
             f"{self.target.title} runs again as task {ref.task_id}",
             warning,
@@ -233,7 +234,10 @@ class RerunFromStep(PlannedRequest):
         )
         warning = _late_start(engine, self.target.name, options.get("available_after"))
         return _one(
-            ref, f"{self.target.title} runs again from step {self.step!r} as task {ref.task_id}", warning
+            engine,
+            ref,
+            f"{self.target.title} runs again from step {self.step!r} as task {ref.task_id}",
+            warning,
         )
 
 
@@ -264,10 +268,25 @@ def _differing(
     )
 
 
-def _one(ref: TaskRef, text: str, warning: str, differing: tuple[int, ...] = ()) -> Outcome:
+def _failed_holders(engine: DurableEngine, refs: Sequence[TaskRef]) -> str:
+    """Return a warning if failed tasks have the keys of some spawns, or else an empty string."""
+    holders = sorted({ref.task_id for ref in refs if not ref.created})
+    failed = engine.database.read(lambda connection: failed_among(connection, holders)) if holders else []
+    if len(failed) > 1:
+        return (
+            f"{number(len(failed))} tasks that have these keys have failed, such as {failed[0]}. To try them "
+            "again, requeue them."
+        )
+    return f"task {failed[0]} has the key, and has failed. To try it again, requeue it." if failed else ""
+
+
+def _one(
+    engine: DurableEngine, ref: TaskRef, text: str, warning: str, differing: tuple[int, ...] = ()
+) -> Outcome:
     if not ref.created:
         other = ", with other parameters" if differing else ""
-        text, warning = f"task {ref.task_id} already has this key{other}: nothing was spawned", ""
+        text = f"task {ref.task_id} already has this key{other}: nothing was spawned"
+        warning = _failed_holders(engine, [ref])
     status = Status.DONE if ref.created else Status.SKIPPED
     return Outcome(text, status, warning=warning, task=ref, spawned=(ref,), differing=differing)
 

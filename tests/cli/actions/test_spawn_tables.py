@@ -17,6 +17,7 @@ import pytest
 
 from cli.program.shop import Command
 from dura import Context, Dura, DurableEngine
+from support.stores.claims import claim
 from support.stores.stores import Address, rows
 
 Spawn = Callable[..., Any]
@@ -88,6 +89,9 @@ def declare(store: Address) -> Dura:
 
     @app.task
     def weigh(grams: float) -> None: ...
+
+    @app.task
+    def pack(grams: int, fragile: bool = False) -> None: ...
 
     @app.task
     def bird(
@@ -215,6 +219,11 @@ def test_an_ambiguous_cell_is_refused_with_fixes_that_work(
         ("19.5|7|1.0|TRUE|null|[1.50]|", [19.5, 7, 1.0, True, None, [1.5], None]),
         ("10115|02134|", ["10115", "02134", None]),
         ("3.9.2|007|NaN|12,5|Null", ["3.9.2", "007", "NaN", "12,5", "Null"]),
+        ("Pink|1979|Grey|true|Blue", ["Pink", "1979", "Grey", "true", "Blue"]),
+        ("3.9.2|3.10|3.8.1", ["3.9.2", "3.10", "3.8.1"]),
+        ("007|12|A7", ["007", "12", "A7"]),
+        ("+49 151 123 456|+4915112345", ["+49 151 123 456", "+4915112345"]),
+        ("NA|-", ["NA", "-"]),
         ("|", [None, None]),
     ],
 )
@@ -231,11 +240,9 @@ def test_a_column_without_a_type_is_read_as_a_whole(
 @pytest.mark.parametrize(
     ("cells", "odd"),
     [
-        ("3.9.2|3.10|3.8.1", 3),
-        ("12345e67|a41f09bc|b52c", 2),
         ("1|2|n/a", 4),
-        ("Leeds|true", 3),
-        ("007|12|A7", 3),
+        ("1|2|many", 4),
+        ("Leeds|true", 2),
         ("1.5|19.50", 3),
         ("1|-0", 3),
         ("0.1234567890123456789", 2),
@@ -254,6 +261,31 @@ def test_a_column_without_a_type_that_is_in_doubt_is_refused_at_its_odd_line(
     secret = spawn("token\n" + cells.replace("|", "\n"), "cell=1", name="loose").err
     assert ("token has no type" in secret, "'" in secret) == (True, False)
     assert spawn(f"item,text\n{text}", name="label").code == 0  # With a type, as the message advises.
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    "cells", ["9,5|7,25", "1,234|1,234", "1.234,50|1 234", "1'234.5|\N{MINUS SIGN}5", "NA|NA|5", "-|-|5"]
+)
+def test_numbers_without_a_type_never_become_text_for_their_spelling_or_gaps(
+    app: Dura, spawn: Spawn, path: Address, cells: str
+) -> None:
+    text = "pieces;cell\n" + "".join(f"1;{cell}\n" for cell in cells.split("|"))
+    done = spawn(text, "--with-totals", name="loose")
+    assert (done.code, re.findall(r"line (\d+): cell has no type", done.err)) == (2, ["2", "3"])
+    assert params(path) == []
+
+
+@pytest.mark.sqlite
+def test_a_dot_groups_thousands_beside_commas_only_if_another_cell_shows_it(
+    app: Dura, spawn: Spawn, path: Address
+) -> None:
+    for text in ("order_id,name\n1.250,a\n12.375,b\n", "order_id\n1.250\n"):
+        assert "write 1250 for the first, since the second is not a whole number" in spawn(text).err
+    spawn("order_id,name\n1.250,a\n1.234.567,b\n")
+    spawn('order_id,share\n2.250,"0,5"\n')
+    spawn("order_id;name\n3.250;a\n")
+    assert [each["order_id"] for each in params(path)] == [1250, 1234567, 2250, 3250]
 
 
 @pytest.mark.sqlite
@@ -360,6 +392,49 @@ def test_other_columns_are_skipped_if_every_parameter_is_given(
     done = spawn("text,Remarks,count,tags\na,b,1,[]\n", "anything=2", name="needs_all")
     assert "are skipped: Remarks" in done.err
     assert params(path) == [{"text": "a", "count": 1, "tags": [], "anything": 2}]
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    "text", ["grams,city\n2,Oslo\n", '{"grams": 2, "city": "Oslo"}', '[{"grams": 2, "city": "Oslo"}]']
+)
+def test_other_columns_and_fields_beside_an_optional_parameter_are_refused_with_the_way_out(
+    app: Dura, spawn: Spawn, path: Address, text: str
+) -> None:
+    refused = spawn(text, name="pack")
+    assert (refused.code, "pass fragile=VALUE" in refused.err, params(path)) == (2, True, [])
+    assert "are skipped: city" in spawn(text, "fragile=no", name="pack").err
+    assert params(path) == [{"grams": 2, "fragile": False}]
+
+
+@pytest.mark.sqlite
+def test_a_field_is_skipped_only_if_it_cannot_be_a_misspelled_parameter(
+    app: Dura, spawn: Spawn, path: Address
+) -> None:
+    first = '{"id": 1, "grams": 1, "fragile": true}\n'
+    for row in ('{"id": 2, "grams": 2, "fragil": true}', '{"id": 2}', '{"id": '):
+        refused = spawn(first + row, "grams=1", name="pack")
+        assert (refused.code, re.findall(r"line \d:", refused.err)) == (2, ["line 2:"])
+    spawn(first + '{"id": 2, "grams": 2}', name="pack")
+    assert params(path) == [{"grams": 1, "fragile": True}, {"grams": 2}]
+
+
+def test_a_spawn_says_that_the_task_with_its_key_has_failed(
+    app: Dura, spawn: Spawn, dura: Command, path: Address
+) -> None:
+    ids = [
+        app.engine.spawn_task(name="mail", params={"email": key}, idempotency_key=key, max_attempts=1).task_id
+        for key in "abc"
+    ]
+    for _ in "ab":
+        app.engine.fail_run(run_id=claim(app.engine).run_id, reason={"message": "no answer"})
+    single = ("spawn", path, "mail", "email=a", "--key", "a")
+    done = dura(*single)
+    assert (done.code, f"task {ids[0]} has the key, and has failed" in done.err) == (0, True)
+    done = spawn("email\na\nb\nc\nd\n", "--key", "{email}", name="mail")
+    assert (done.code, "2 tasks that have these keys have failed" in done.err) == (0, True)
+    assert dura("requeue", path, ids[0]).code == 0
+    assert "failed" not in dura(*single).err
 
 
 @pytest.mark.sqlite

@@ -5,11 +5,11 @@ in one format, so the format is inferred from the other cells. The whole file sh
 column, or else the file, shows the order of dates. An ambiguous cell is rejected if no other cell reveals the
 format, or if the cells disagree.
 
-If the file has no unambiguous number, there are two exceptions. In a column of whole numbers, `1.200` is 1200.
-Otherwise, if commas separate the columns, a dot is the decimal point. The two never apply to the same file.
+If the file has no unambiguous number, its separator decides. If commas separate the columns, a dot is the
+decimal point. With any other separator, `1.200` is 1200 in a column of whole numbers.
 
-A column whose parameter has no type is read either all as JSON values or all as text. Read cell by cell, the
-versions `3.10` and `3.9.2` would become the number 3.1 and a string.
+A column whose parameter has no type is read either all as JSON values or all as text. It is text if most of its
+cells are words. Read cell by cell, the versions `3.10` and `3.9.2` would become the number 3.1 and a string.
 """
 
 import re
@@ -22,7 +22,7 @@ from dura.actions.parameters import is_typed, parameter_error_message
 from dura.base.text.display import plural
 from dura.cli.spawn_file.csv_table import Table
 from dura.errors import InvalidValue, shown
-from dura.parsing.numbers import parse_number
+from dura.parsing.numbers import AmbiguousError, parse_number
 from dura.redaction import Redaction
 from dura.values.json_schema import Form, alternatives, field_form
 from dura.values.json_text import InvalidJson, read_json
@@ -31,6 +31,9 @@ from dura.values.parse_typed_input import answer_reader
 _EITHER_NUMBER: Final = re.compile(r"[-+\u2212]?[1-9]\d{0,2}([.,])\d{3}")
 
 _FRACTION: Final = re.compile(r"[-+\u2212]?[\d.,'\u2019\s]*([.,])\d+(?:[eE][-+]?\d+)?")
+
+_LOCAL_NUMBER: Final = re.compile(r"(?!0\d|\+\d+(?:\s|\Z))[-+\u2212]?[\d.,'\u2019\s]+")
+"""Matches what may be a number such as `9,5`, but no code with a leading zero and no telephone number."""
 
 _EITHER_DATE: Final = re.compile(r"(\d\d?)[-/](\d\d?)[-/](\d{4}|\d\d)(?!\d)")
 
@@ -76,12 +79,8 @@ class RowReader:
             InvalidValue: The header names a column twice, or has a name that may be a misspelled parameter.
         """
         unused = [name for name in table.names if name and field_form(form, name) is False]
-        lacking = [name for name in form.get("properties", ()) if name not in (*table.names, *assigned)]
-        if unused and lacking:
-            raise InvalidValue(
-                f"line {table.line}: the task has no parameter {', '.join(map(repr, unused[:10]))}: remove "
-                f"those columns, or rename each to one of these parameters: {', '.join(lacking)}"
-            )
+        if unused and (doubt := may_be_misspelled(form, unused, {*table.names, *assigned}, "column")):
+            raise InvalidValue(f"line {table.line}: {doubt}")
         names = Counter(name for name in table.names if name and field_form(form, name) is not False)
         if repeated := [name for name, count in names.items() if count > 1]:
             raise InvalidValue(f"line {table.line}: two columns are named {repeated[0]}: remove one of them")
@@ -133,6 +132,18 @@ class RowReader:
         return {name: value for name, value in values.items() if value is not _LEFT_OUT}
 
 
+def may_be_misspelled(form: Form, unused: Sequence[str], given: Collection[str], noun: str) -> str:
+    """Return why the columns or fields `unused` cannot be skipped, or "" if all parameters are `given`."""
+    lacking = [name for name in form.get("properties", ()) if name not in given]
+    if not lacking:
+        return ""
+    return (
+        f"the task has no parameter {', '.join(map(repr, unused[:10]))}, and no {noun} gives "
+        f"{', '.join(lacking)}. Rename a {noun} that is misspelled. To skip the other {noun}s, remove them, "
+        f"or pass {' '.join(f'{name}=VALUE' for name in lacking)} for all rows"
+    )
+
+
 class _NumberFormat:
     """What the cells of all columns reveal about the file's numbers."""
 
@@ -161,11 +172,15 @@ class _NumberFormat:
         has_commas = self._table.separator == "," and (self._table.shows_separator or mark == ",")
         if has_commas and not marks and not self._has_dotted_count and mark == ("," if is_whole else "."):
             return text  # A comma-separated file is assumed to use decimal points.
-        if is_whole and not marks and not text.endswith("000"):
+        may_be_decimal = text.endswith("000") or (mark == "." and self._table.separator == ",")
+        if is_whole and not marks and not may_be_decimal:
             return whole
+        second = f"or {text}0 for the second"
+        if is_whole and not text.endswith("000"):
+            second = "since the second is not a whole number"
         raise InvalidValue(
             f"{text!r} can mean {whole} or {fraction.rstrip('0').rstrip('.')}: write {whole} for the first, "
-            f"or {text}0 for the second"
+            f"{second}"
         )
 
 
@@ -270,24 +285,29 @@ class _Column:
 class _UntypedColumn:
     def __init__(self, name: str, *, is_secret: bool) -> None:
         self._name, self._is_secret, self._has_only_digits = name, is_secret, True
-        self._counts: Counter[bool] = Counter()
-        """The number of cells that are text (True), and of those that are JSON (False)."""
+        self._words = self._values = 0
+        """The number of cells that are words, and of those that are JSON or numbers. Gaps count as neither."""
 
     def scan(self, cell: str) -> None:
-        self._counts[_json_value(cell) is _NOT_JSON] += 1
+        if _json_value(cell) is not _NOT_JSON or _is_local_number(cell):
+            self._values += 1
+        elif cell.lower() not in _MISSING and any(map(str.isalnum, cell)):
+            self._words += 1
         self._has_only_digits &= cell.isascii() and cell.isdigit()
 
     def is_text(self) -> bool:
-        """Whether most cells are text, or all are digits and one has a leading zero, which JSON forbids."""
-        return True in self._counts if self._has_only_digits else self._counts.most_common(1)[0][0]
+        """Whether most cells are words, or all are digits and one has a leading zero, which JSON forbids."""
+        return self._words > (0 if self._has_only_digits else self._values) or not self._values
 
     def read(self, cell: str) -> Any:
-        """Return the value of a filled cell. Refuse one that is unlike its column, or would change."""
-        is_text, value = self.is_text(), _json_value(bare := cell.strip())
-        if is_text and (self._has_only_digits or value is _NOT_JSON):
+        """Return the value of a filled cell. Outside a column of text, refuse one that is no JSON or would change."""
+        if self.is_text():
             return cell
-        if is_text or value is _NOT_JSON:
-            why = "is a JSON value in a column of text" if is_text else "is text in a column of JSON values"
+        value = _json_value(bare := cell.strip())
+        if value is _NOT_JSON and _is_local_number(bare):
+            why = "may be a number, but is not written like 1234.5"
+        elif value is _NOT_JSON:
+            why = "is text in a column of JSON values"
         elif type(value) in (int, float) and repr(value) != bare:
             why = "may be text, since as a number it would be written differently"
         else:
@@ -303,6 +323,16 @@ def _json_value(cell: str) -> Any:
         with suppress(InvalidJson):
             return read_json(cell.lower() if cell.lower() in ("true", "false") else cell)
     return _NOT_JSON
+
+
+def _is_local_number(cell: str) -> bool:
+    if not _LOCAL_NUMBER.fullmatch(cell):
+        return False
+    try:
+        parse_number(cell)
+    except ValueError as error:
+        return isinstance(error, AmbiguousError)
+    return True
 
 
 def _may_be_rounded(text: str) -> bool:

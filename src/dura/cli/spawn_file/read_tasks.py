@@ -16,10 +16,11 @@ from dura.base.text.shell_quoting import quoted
 from dura.cli.command import CommandFailed, Exit
 from dura.cli.json_input import read_text
 from dura.cli.output import note, progress
-from dura.cli.spawn_file.csv_cells import RowReader
+from dura.cli.spawn_file.csv_cells import RowReader, may_be_misspelled
 from dura.cli.spawn_file.csv_table import Table, lines_of, lines_of_totals
 from dura.errors import InvalidValue
 from dura.records import RegisteredTask
+from dura.values.json_schema import field_form
 from dura.values.json_text import InvalidJson, is_json, items_of_list, read_json
 from dura.values.stored_json import encode
 
@@ -128,7 +129,7 @@ def _rows(
     first = next(filter(str.strip, lines_of(text)), "")
     if _ARRAY.match(text):
         with suppress(ValueError, RecursionError):
-            return _limited(where, _items(text, form))
+            return _without_other_fields(_limited(where, _items(text, form)), form, assigned)
         try:
             if not is_json(first):  # Each line of JSON Lines may be an array too.
                 read_json(text)
@@ -136,9 +137,8 @@ def _rows(
             _refuse(f"{where} begins like a JSON array, but is not a valid one", str(error))
     if not first or _is_meant_as_json(text) or (form is None and is_json(first)):
         lines = ((place, line.rstrip("\r\n")) for place, line in enumerate(lines_of(text), 1) if line.strip())
-        return _limited(
-            where, ((f"line {place}", partial(read_parameters, form, line)) for place, line in lines)
-        )
+        rows = ((f"line {place}", partial(read_parameters, form, line)) for place, line in lines)
+        return _without_other_fields(_limited(where, rows), form, assigned)
     if form is None and not force:
         _refuse(
             f"{where} is not JSON, and reading it as CSV needs the task's parameter types, which no worker "
@@ -165,6 +165,44 @@ def _read_item(form: str | None, text: str) -> Any:
     if not isinstance(params, dict):
         raise InvalidValue("this item must be a JSON object, like the first item")
     return params
+
+
+def _without_other_fields(rows: list[_Row], form: str | None, assigned: Collection[str]) -> list[_Row]:
+    """Return JSON rows that skip the fields which are not parameters, as other columns of CSV are skipped.
+
+    A row may leave out parameters. So a field is known to be no misspelling once each parameter has stood
+    beside it in some row.
+    """
+    if form is None:
+        return rows
+    whole = parameters_form(form)
+    beside: dict[str, set[str]] = {}
+    for _, read in rows:
+        with suppress(InvalidJson, InvalidValue):  # The row is reported when it is read again.
+            if isinstance(params := read(), dict):
+                known = {name for name in params if field_form(whole, name) is not False}
+                for name in params.keys() - known:
+                    beside.setdefault(name, set(assigned)).update(known)
+    if skipped := sorted(
+        name for name in beside if not may_be_misspelled(whole, [name], beside[name], "field")
+    ):
+        note(
+            printable(
+                f"note: these fields are not parameters, and are skipped: {', '.join(_first_few(skipped))}"
+            )
+        )
+
+    def read_known(read: Callable[[], Any]) -> Any:
+        params = read()
+        # A row without any parameter may be a total or a note, so it is left as it is, to be refused.
+        if not isinstance(params, dict) or params.keys() <= beside.keys():
+            return params
+        for name in filter(beside.__contains__, params):
+            if doubt := may_be_misspelled(whole, [name], beside[name], "field"):
+                raise InvalidValue(doubt)
+        return {name: value for name, value in params.items() if name not in beside}
+
+    return [(place, partial(read_known, read)) for place, read in rows] if beside else rows
 
 
 def _table(

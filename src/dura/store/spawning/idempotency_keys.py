@@ -111,6 +111,15 @@ def has_other_params(connection: Connection, key: str, params: str) -> bool:
     return bool(row and row[-1] and params_differ(row[-1], params))
 
 
+def failed_among(connection: Connection, task_ids: Sequence[str]) -> list[str]:
+    """Return the ids of those tasks that have failed."""
+    sql = """
+        SELECT t.task_id FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
+        WHERE +t.state = 'failed'
+    """
+    return [task_id for (task_id,) in connection.execute(sql, (json.dumps(task_ids),)).fetchall()]
+
+
 def params_differ(earlier: str | bytes, params: str) -> bool:
     """Whether two JSON params have different values. Unreadable params count as equal, so the spawn cannot fail."""
     try:
