@@ -505,6 +505,8 @@ def _unfit_parameters(definition: Definition, position: Position) -> Observation
         params = definition.defaults.applied(decode(position.params), decode(position.defaults or "{}"))
         load, history = definition.parameters.load, position.history
         has_begun = history.outcomes or history.step_spawns or history.attempts or history.waits
+        if position.by_name and not has_begun:
+            definition.parameters.require_resolved(decode(position.params))
         args, kwargs = reread(load if has_begun else partial(as_new, load), params)
         if definition.rate is not None:
             definition.key_of(definition.rate, args, kwargs)

@@ -328,6 +328,8 @@ class Preconditions:
         if self._stored_defaults:
             params = task.defaults.applied(params, self._stored_defaults)
         try:
+            if run.claim.by_name and not run.replay.has_begun():
+                task.parameters.require_resolved(run.claim.task.params)
             load = task.parameters.load
             if task.parameters.has_tags and not run.replay.has_begun():
                 load = partial(as_new, load)

@@ -61,6 +61,7 @@ class Position:
     failure_reason: str | None
     """Why the latest attempt failed or, if it has not, why the attempt before it did. None if neither failed."""
     had_context: bool
+    by_name: bool
     started_at: str | None
     history: History
     waits: dict[str, OpenWait]
@@ -95,14 +96,14 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
                    WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
                 ORDER BY f.attempt DESC LIMIT 1), t.undoes,
                t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1),
-               t.first_started_at, COALESCE(t.defaults, '')
+               t.first_started_at, COALESCE(t.defaults, ''), t.by_name
         FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
         """,
         (task_id,),
     ).fetchone()
     if row is None:
         return None
-    *facts, started_at, defaults = row
+    *facts, started_at, defaults, by_name = row
     run_id, name, params, state, attempt, queue, meta, ending, reason, undoes, has_failed, has_unread = facts
     history = read_history(connection, task_id, run_id)
     has_children = any(
@@ -124,6 +125,7 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
         ending=ending or "",
         failure_reason=reason,
         had_context=bool(undoes),
+        by_name=bool(by_name),
         started_at=started_at,
         history=history,
         waits=_waits(connection, task_id) if history.waits else {},

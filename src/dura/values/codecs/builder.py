@@ -159,7 +159,7 @@ class Builder:
 
     def __init__(self) -> None:
         self._begun: dict[Any, Codec] = {}
-        self.has_notes = self.has_tags = self.has_constraints = self.has_classes = False
+        self.has_notes = self.has_tags = self.has_constraints = self.has_classes = self.has_unresolved = False
         """What the builder has found in any of the types. See the attributes of `Codec`."""
 
     def codec(self, annotation: Any) -> Codec:
@@ -167,6 +167,7 @@ class Builder:
         codec = self._codec(self._without_metadata(annotation))
         self.has_classes |= codec.class_name is not None
         self.has_tags |= codec.has_tags
+        self.has_unresolved |= bool(codec.unresolved)
         return codec
 
     def _without_metadata(self, annotation: Any) -> Any:
@@ -296,7 +297,7 @@ def _build(annotation: Any) -> Codec:
     if builder.has_constraints:
         codec = copy(codec)  # All annotations share the codecs of scalars.
     codec.reads_notes, codec.has_tags = builder.has_notes, builder.has_tags
-    codec.has_constraints = builder.has_constraints
+    codec.has_constraints, codec.has_unresolved = builder.has_constraints, builder.has_unresolved
     codec.needs_check = builder.has_classes or builder.has_tags or builder.has_constraints
     return codec
 
@@ -311,10 +312,13 @@ def _build_payload_form(annotation: Any) -> str | None:
 
 def _unreadable(annotation: Any) -> Codec:
     text = annotation.text if isinstance(annotation, Unreadable) else annotation
-    return plain_codec(
+    advice = (
         f"Its annotation {text!r} cannot be resolved at run time: define or import the types that it names "
-        "at module level, outside `if TYPE_CHECKING`."
+        "at module level, outside `if TYPE_CHECKING`. To avoid a slow or circular import, use `lazy import`."
     )
+    codec = plain_codec(advice)
+    codec.unresolved = advice
+    return codec
 
 
 def _unsupported(annotation: Any) -> InvalidValue:

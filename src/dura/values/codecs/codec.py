@@ -131,6 +131,10 @@ class Codec:
     """Whether the type's JSON values can contain notes."""
     has_constraints = False
     """Whether the type has an `Annotated` with constraints, which apply to new answers and events."""
+    has_unresolved = False
+    """Whether the type, or one inside it, has an annotation that cannot be resolved at run time."""
+    unresolved = ""
+    """If the codec stands for such an annotation, the advice on how to correct it."""
     needs_check = False
     """Whether a new payload may be refused for a class or a constraint, although a replay loads it."""
 

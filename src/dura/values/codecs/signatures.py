@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import date
 from functools import partial
 from inspect import Parameter
+from itertools import starmap
 from types import FunctionType, MethodType
 from typing import Any, Final, get_args, get_origin
 from weakref import ref
@@ -15,6 +16,7 @@ from dura.errors import InvalidValue, NotStorable, Unfit, shown
 from dura.values.codecs.annotations import annotations_of, names_of_function, read, signature_of
 from dura.values.codecs.builder import codec_of, result_codecs
 from dura.values.codecs.codec import ANY, Codec
+from dura.values.stored_json import with_deep_stack
 
 _AWAITABLES: Final = frozenset({"Awaitable", "Coroutine", "Future", "Task"})
 
@@ -80,6 +82,8 @@ class Parameters:
         self._codecs = codecs
         self.has_tags = any(codec.has_tags for codec in codecs.values())
         """Whether a parameter has a union whose members their JSON does not tell apart."""
+        self.has_unresolved = any(codec.has_unresolved for codec in codecs.values())
+        """Whether the type of a parameter, or one inside it, cannot be resolved at run time."""
         found = signature.parameters.values()
         self._positional = [each.name for each in found if each.kind is Parameter.POSITIONAL_OR_KEYWORD]
         self._named = {
@@ -113,6 +117,18 @@ class Parameters:
                 value = given[name]
                 stored[name] = value if type(value) in codec.as_is else codec.dump(value, self.name, name)
         return stored
+
+    def require_resolved(self, stored: Any) -> None:
+        """Check the arguments of a spawn by name, whose JSON may stand for any type, as `"19.99"` for a Decimal.
+
+        Raises:
+            Unfit: A value other than None has a type that cannot be resolved.
+        """
+        if not self.has_unresolved or type(stored) is not dict:
+            return
+        for name, codec in self._codecs.items():
+            if advice := with_deep_stack(_unresolved_in, codec, stored.get(name)):
+                raise Unfit(f"{self.name}: the parameter {name} has a value of an unknown type. {advice}")
 
     def reread(self, stored: dict[str, Any] | None) -> dict[str, Any]:
         """Return stored arguments as today's code would store them, with today's defaults filled in.
@@ -207,6 +223,20 @@ def parameters(function: Callable[..., Any], *, skip_first: bool = False) -> Par
                 f"the parameter {each.name} of {_name(function)} has a type that cannot be stored. {error}"
             ) from None
     return Parameters(_name(function), signature.replace(parameters=found), codecs)
+
+
+def _unresolved_in(codec: Codec | None, stored: Any) -> str:
+    """Return the advice for the first part of a JSON value whose type cannot be resolved, or "" if it has none."""
+    if codec is None or stored is None:
+        return ""
+    parts: list[tuple[Codec | None, Any]] = []
+    if codec.members:
+        tags = stored if type(stored) is dict else {}
+        parts = [(member, tags.get(f"${name}", stored)) for name, member in codec.members.items()]
+    elif codec.part is not None and type(stored) in codec.kinds:
+        items = stored.items() if type(stored) is dict else enumerate(stored)
+        parts = [(codec.part(key), item) for key, item in items]
+    return codec.unresolved or next(filter(None, starmap(_unresolved_in, parts)), "")
 
 
 def _of_mock(fake: Any) -> Codec:
