@@ -335,6 +335,8 @@ class StepChecksums:
 
     def __init__(self, reached: Sequence[Any]) -> None:
         functions = [each for each in reached if type(each) is FunctionType]
+        self.covered = {code for each in functions for code in with_nested(each.__code__)}
+        """The code whose changes the checksums show."""
         codes = [compiled(each.__code__) for each in functions]
         self._code = crc32(ascii(sorted({checksum for checksum, _ in codes})).encode())
         names = {name for _, used in codes for name in used if not name.startswith("__")}

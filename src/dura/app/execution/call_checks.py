@@ -88,8 +88,11 @@ def begin_call(
         step.role = StepRole.EXIT if run.replay.is_exit(name) else StepRole.UNDO
     elif step is not None and sys.exception() is not None:
         step.role = StepRole.HANDLER
-    if run.new_steps is not None and name not in run.replay.history.outcomes and type(arguments) is not Undo:
-        run.new_steps.note_call(name, step, run.loop)
+    if run.new_steps is not None and name not in run.replay.history.outcomes:
+        if type(arguments) is not Undo:
+            run.new_steps.note_call(name, step, run.loop)
+        elif run.collects_undos:
+            run.new_steps.note_undo(name)
     return name
 
 

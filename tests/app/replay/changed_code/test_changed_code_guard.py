@@ -531,3 +531,61 @@ def test_the_next_attempt_passes_a_handler_whose_result_an_operator_has_given(sh
 
 # The deployed sources use these names.
 USED_BY_THE_SOURCES = asyncio, AsyncContext, Context, InvalidValue, Step, StepFailed, StrEnum
+
+
+def helper_of(shop, body):
+    """Return a dict with a function that has this body. The checksum of a task does not follow a dict."""
+    source = f"async def helper(ctx):\n{indent(body, '    ')}"
+    names = globals() | {"do": shop.do, "__name__": "shop.billing"}
+    exec(source if shop.is_async else re.sub(r"await |async ", "", source), names)
+    return {"pay": names["helper"]}
+
+
+HELPER = 'await helpers["pay"](ctx)'
+
+
+def test_a_renamed_step_in_a_helper_that_the_checksum_misses_waits(shop):
+    body = lines(HELPER, SLEEP, SHIP)
+    shop.start(body, helpers=helper_of(shop, CHARGE))
+    shop.deploy(body, helpers=helper_of(shop, PAY))
+    assert (shop.is_held(), shop.done) == (True, ["charge"])
+    shop.deploy(body, helpers=helper_of(shop, step("pay", "charge", was="charge")))
+    assert shop.ends() == ["charge", "ship"]
+
+
+@pytest.mark.parametrize("call", [HELPER, 'await asyncio.gather(helpers["pay"](ctx))'])
+@pytest.mark.parametrize("form", ["await {}", "await asyncio.gather({})", "await asyncio.create_task({})"])
+def test_a_missed_helper_is_found_across_asyncio_tasks(app, sandbox, call, form):
+    shop, body = Shop(app, sandbox, "async"), lines(call, SLEEP)
+    shop.start(body, helpers=helper_of(shop, form.format(CHARGE.removeprefix("await "))))
+    shop.deploy(body, helpers=helper_of(shop, form.format(PAY.removeprefix("await "))))
+    assert (shop.is_held(), shop.done) == (True, ["charge"])
+
+
+def test_a_renamed_undo_step_in_a_missed_helper_does_not_run_again(shop):
+    body = lines('ctx.on_failure("release", do, "release")', HELPER, CHARGE, SHIP)
+    shop.refused.add("ship")
+    shop.down.add("release")
+    shop.start(body, helpers=helper_of(shop, 'ctx.on_failure("refund", do, "refund")'))
+    shop.down.clear()
+    shop.deploy(body, helpers=helper_of(shop, 'ctx.on_failure("pay back", do, "refund")'))
+    assert shop.is_held()
+    assert shop.done.count("refund") == 1
+
+
+def test_an_unchanged_helper_that_the_checksum_misses_does_not_wait(shop):
+    shop.down.add("ship")
+    shop.start(HELPER, helpers=helper_of(shop, OLD))
+    assert not shop.is_held()
+    shop.down.clear()
+    shop.sandbox.advance(hours=1)
+    assert shop.ends() == ["log", "charge", "ship"]
+
+
+def test_unchanged_code_may_pass_a_step_by_after_a_missed_helper_has_returned(shop):
+    unsent = ["ann", "bob"]
+    loop = "for user in list(unsent):\n    await ctx.step(user, unsent.remove, user)\n"
+    body = lines(HELPER, loop + '    await ctx.sleep(f"after {user}", "1m")')
+    shop.start(body, helpers=helper_of(shop, LOG), unsent=unsent)
+    shop.sandbox.advance(hours=1)
+    assert (shop.handle.status(), unsent) == ("completed", [])

@@ -2,7 +2,10 @@
 
 A finished step is "ahead" of the function until the function has called it, or has passed the task's "place".
 The place is the calls that the task had begun, or else its last outcome. So a step that was removed or moved
-stops nothing beyond that place. A step whose checksum is that of today's code is never ahead.
+stops nothing beyond that place.
+
+Unchanged code may pass a finished step by, as in a loop over unsent rows. So a step whose checksum is that of
+today's code stops only a call from a helper that the checksum misses, such as one that is imported lazily.
 
 Changed code may store calls in the task's past, such as a wait or a step with `new=True`, and those would look
 like the place in the next run. So before it does, the place is stored with the finished steps that are ahead.
@@ -12,12 +15,17 @@ by in the next attempt, and may itself be called before the replay has come to t
 """
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from itertools import takewhile
 from threading import get_ident
 from time import sleep
+from traceback import walk_stack
+from types import FrameType
 from typing import Any, Final, Protocol
+lazy import asyncio
 
 from dura.app.definitions.step_options import StepCall, Undo
 from dura.app.definitions.task_definition import Definition
@@ -29,13 +37,18 @@ from dura.db.connection import Connection
 from dura.errors import EventTimeout, StepFailed, TaskFailed, Unfit
 from dura.records.constants import NOT_STEPS
 from dura.records.step_outcomes import Numbered, StepRole, child_in
+from dura.store.claims.claim import Claim
 from dura.store.steps.task_history import keep_place, name_and_key
 from dura.store.waits.messages import NewMessage
+lazy from dura.app.definitions.code_checksums import OwnCode
 
 _PAUSE_SECONDS: Final = 0.01
 
 _MAX_PAUSES: Final = 200
 """How long a step on another thread waits for the function's other threads to call their finished steps."""
+
+_HANDLERS: Final = ("dura.app.handler", "dura.app.async_handler")
+"""The modules that start a task's code. The frames beyond theirs belong to the program that runs the workers."""
 
 _ADVICE: Final = (
     "If you renamed the step, pass `Step(..., was=...)`, or restore the name of its scope. If this task must run the "
@@ -65,6 +78,7 @@ class Checked(Protocol):
     """What the check needs of its `Execution`, which documents these names."""
 
     definition: Definition
+    claim: Claim
     replay: Replay
     policy: Policy | None
     is_dry: bool
@@ -82,11 +96,13 @@ class Checked(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Finished:
-    """Finished steps of other code that have the same role and the same place."""
+    """Finished steps that have the same role and the same place."""
 
     role: str | None
     place: set[str]
     is_place_stored: bool
+    has_changed: bool
+    """Whether the checksums show that other code has finished these steps."""
     steps: list[str] = field(default_factory=list)
     called: int = 0
     """How many of the first `steps` the function is known to have called."""
@@ -105,6 +121,8 @@ class NewSteps:
         self._run, self._replay = run, run.replay
         self._after_failure: set[str] = set()
         """Those of the calls that handle a stored failure. Unlike other handlers, they recur in every replay."""
+        self._undos_of_helpers: set[str] = set()
+        """The undo steps that were registered by code which the checksums miss."""
         self._thread: int | None = None if run.definition.is_async else get_ident()
 
     def note_call(self, name: str, step: StepCall | None, loop: Awaiting | None) -> None:
@@ -119,23 +137,31 @@ class NewSteps:
                 finished.place = finished.place | {name}
             elif self._first_uncalled(finished) is not None and not any(map(has_passed, finished.place)):
                 ahead.append(finished)
+        if not (all(each.has_changed for each in ahead) or self._is_from_missed_code(name)):
+            ahead = [each for each in ahead if each.has_changed]
         if ahead:
             self.unchecked[name] = ahead
             self._replay.note_check(name, is_passed=False)
             if isinstance(sys.exception(), StepFailed | TaskFailed | EventTimeout):
                 self._after_failure.add(name)
 
+    def note_undo(self, name: str) -> None:
+        """Note that the function registers an undo step, whose helper will have returned when the step is called."""
+        if self._is_from_missed_code(name):
+            self._undos_of_helpers.add(name)
+
     def has_steps_ahead(self) -> bool:
         """Whether a further new step of the function might have to wait for corrected code."""
         return any(
             self._first_uncalled(each) is not None and not any(map(self._has_reached, each.place))
             for each in self._finished
-            if each.role is None
+            if each.role is None and each.has_changed
         )
 
     def begun_first(self, undos: list[Undo]) -> list[Undo]:
         """Return the undo steps in their order, but those that have begun first if the others may have to wait."""
-        if not any(each.role == StepRole.UNDO and self._first_uncalled(each) for each in self._finished):
+        changed = (each for each in self._finished if each.has_changed or self._undos_of_helpers)
+        if not any(each.role == StepRole.UNDO and self._first_uncalled(each) for each in changed):
             return undos
         return sorted(undos, key=lambda undo: undo.step not in self._replay.history.attempts)
 
@@ -190,16 +216,17 @@ class NewSteps:
 
     @cached_property
     def _finished(self) -> list[_Finished]:
-        """The steps of other code that the function had not called at its first new call."""
-        found: dict[tuple[str | None, tuple[str, ...] | None], _Finished] = {}
+        """The finished steps that the function had not called at its first new call."""
+        found: dict[tuple[str | None, tuple[str, ...] | None, bool], _Finished] = {}
         history, checksums = self._replay.history, self._run.definition.step_checksums
         for name, (code, role, place) in history.steps.items():
-            if name in history.outcomes and not self._is_called(name) and code != checksums.of(name):
-                if (role, place) not in found:
+            if name in history.outcomes and not self._is_called(name):
+                has_changed = code != checksums.of(name)
+                if (key := (role, place, has_changed)) not in found:
                     calls = self._place(role) if place is None else place
                     renamed = {history.later_names.get(call, call) for call in calls}
-                    found[role, place] = _Finished(role, renamed.union(calls), place is not None)
-                found[role, place].steps.append(name)
+                    found[key] = _Finished(role, renamed.union(calls), place is not None, has_changed)
+                found[key].steps.append(name)
         return list(found.values())
 
     def _place(self, role: str | None) -> list[str]:
@@ -239,6 +266,20 @@ class NewSteps:
         replay = self._replay
         is_registered = replay.phase is UNDOING and replay.allows(step)
         return replay.has_asked(step) or is_registered or replay.has_reached(step)
+
+    def _is_from_missed_code(self, name: str) -> bool:
+        """Whether the call `name`, which the function is making, comes through code that the checksums miss."""
+        if self._replay.phase is UNDOING:
+            return name in self._undos_of_helpers
+        task = self._run.definition
+        own, covered = OwnCode(task.fn), task.step_checksums.covered
+
+        def is_inside_function(frame: FrameType) -> bool:
+            return frame.f_code is not own.code and frame.f_globals.get("__name__") not in _HANDLERS
+
+        stacks = _calling_stacks(self._run.claim.async_task)
+        frames = (frame for stack in stacks for frame in takewhile(is_inside_function, stack))
+        return any(own.has(frame) and frame.f_code not in covered for frame in frames)
 
     def _check_send(self, step: StepCall) -> None:
         if (record := self._run.sends.get(step.name)) is not None and record.params is not None:
@@ -284,5 +325,23 @@ class NewSteps:
             self._run.policy.note_held(name, finished)  # A dry run goes on, to find the other steps too.
             return
         self._replay.note_check(name, is_passed=False)
-        why = Unfit(f"the code has changed, and {what}, which this task has finished. {advice}")
-        raise self._run.leave_to_others(why)
+        why = f"the code has changed or taken another path, and {what}, which this task has finished."
+        raise self._run.leave_to_others(Unfit(f"{why} {advice}"))
+
+
+def _calling_stacks(main: asyncio.Task[Any] | None) -> Iterator[list[FrameType]]:
+    """Yield the stacks that have led to the current call, each with its innermost frame first.
+
+    `main` runs the task's function, if that is async. The stack of a further asyncio task does not show who has
+    started it. So the stacks of the asyncio tasks that await it count too, and so does that of `main`.
+    """
+    graphs, current = [], None
+    if main is not None:
+        with suppress(RuntimeError):  # The call was made on a thread.
+            current = asyncio.current_task()
+        graphs = [asyncio.capture_call_graph(each) for each in {main, current or main}]
+    for graph in filter(None, graphs):  # The loop also visits the graphs that it appends.
+        yield [each.frame for each in graph.call_stack]
+        graphs += graph.awaited_by
+    if current is None:
+        yield [frame for frame, _ in walk_stack(sys._getframe(1))]  # noqa: SLF001
