@@ -33,7 +33,7 @@ from dura.base.store_address import is_server
 from dura.db.backend import Backend
 from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
-from dura.errors import StoreBusy, Unfit
+from dura.errors import StepFailed, StoreBusy, Unfit
 from dura.records import TaskRef
 from dura.records.step_outcomes import Stored, of_spawn, of_write
 from dura.store.claims.fencing import NO_LONGER_HELD
@@ -52,12 +52,13 @@ type Prepare = Callable[[NewTask], NewTask]
 
 def spawn_of(new: NewTask, reread: Reread | None, was: str | None, *, by_position: bool = False) -> Spawn:
     """Describe a spawn that the calling code makes. `was` is the task's former name."""
-    scope = scope_in_context()
+    scope, error = scope_in_context(), handled_error()
     return Spawn(
         series=scope + new.task_name,
         params=new.params,
         reread=reread,
-        in_handler=handled_error() is not None,
+        in_handler=error is not None,
+        handles_retry=error is not None and not isinstance(error, StepFailed),
         by_position=by_position,
         new=new,
         scope=scope,

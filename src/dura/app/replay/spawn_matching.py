@@ -96,6 +96,8 @@ class Spawn(Call):
     attempt: str | None = None
     """If the call is an effect, or the application may roll it back, the value for `checkpoints.made_in`."""
     may_be_rolled_back: bool = False
+    handles_retry: bool = False
+    """Whether the call handles an exception that may end the attempt, so that a retry makes it anew."""
     place: int | None = None
     """If the call was left undecided, the number of calls that the function had made before it."""
 

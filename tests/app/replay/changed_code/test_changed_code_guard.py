@@ -8,6 +8,7 @@ from datetime import timedelta
 from enum import StrEnum
 from textwrap import dedent, indent
 from threading import Event
+from uuid import uuid4
 
 import pytest
 
@@ -589,3 +590,41 @@ def test_unchanged_code_may_pass_a_step_by_after_a_missed_helper_has_returned(sh
     shop.start(body, helpers=helper_of(shop, LOG), unsent=unsent)
     shop.sandbox.advance(hours=1)
     assert (shop.handle.status(), unsent) == ("completed", [])
+
+
+RANDOM_KEY = 'await parcel.options(key=uuid4().hex).aspawn("payout")'
+
+
+@pytest.mark.parametrize(
+    ("correction", "count"),
+    [
+        ('if ctx.patched("key"):\n    await parcel.options(key=ctx.task_id).aspawn("payout")', 1),
+        ('await ctx.step(Step("again", new=True), lambda: parcel.spawn("payout").task_id)', 2),
+    ],
+)
+def test_a_new_key_waits_while_an_equal_spawn_is_ahead(shop, correction, count):
+    shop.start(lines(RANDOM_KEY, SLEEP, SHIP), uuid4=uuid4)
+    assert (shop.is_held(), shop.done) == (True, ["payout"])
+    assert "ctx.task_id" in shop.reasons[0]
+    shop.deploy(lines(correction, SLEEP, SHIP))
+    assert sorted(shop.ends()) == [*["payout"] * count, "ship"]
+
+
+def test_a_new_key_waits_in_the_handler_of_a_failed_step(shop):
+    shop.refused.add("charge")
+    shop.down.add("ship")
+    shop.start(f"try:\n    {CHARGE}\nexcept StepFailed:\n    {RANDOM_KEY}\n{SHIP}", uuid4=uuid4)
+    assert (shop.is_held(), shop.done) == (True, ["payout"])
+
+
+def test_new_keys_with_equal_arguments_run_once_the_stored_ones_are_repeated(shop):
+    spawn = 'await parcel.options(key=f"fee {month}").aspawn("fee")'
+    shop.start(f'for month in range(3):\n    {spawn}\n    await ctx.sleep(f"month {{month}}", 10)')
+    assert shop.ends() == ["fee"] * 3
+
+
+def test_each_attempt_may_spawn_an_alert_with_a_key_of_its_own(shop):
+    alert = 'await parcel.options(key=f"alert {ctx.attempt}").aspawn("alert")'
+    shop.start(f"try:\n    1 / (ctx.attempt > 2)\nexcept ZeroDivisionError:\n    {alert}\n    raise")
+    shop.sandbox.advance(minutes=10)
+    assert shop.ends() == ["alert"] * 2

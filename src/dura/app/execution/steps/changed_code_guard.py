@@ -6,6 +6,7 @@ stops nothing beyond that place.
 
 Unchanged code may pass a finished step by, as in a loop over unsent rows. So a step whose checksum is that of
 today's code stops only a call from a helper that the checksum misses, such as one that is imported lazily.
+A finished spawn also stops an equal one with a new key, because unchanged code may make its keys by chance.
 
 Changed code may store calls in the task's past, such as a wait or a step with `new=True`, and those would look
 like the place in the next run. So before it does, the place is stored with the finished steps that are ahead.
@@ -63,7 +64,8 @@ _UNDO_ADVICE: Final = (
 
 _SPAWN_ADVICE: Final = (
     "If you renamed the task, give it `was=`, and if you changed the call's scope or key, restore it. If this task "
-    "must make the call too, make it in a step with `Step(..., new=True)`. Otherwise, put it under `ctx.patched`."
+    "must make the call too, make it in a step with `Step(..., new=True)`. Otherwise, put it under `ctx.patched`. "
+    "A key must be the same in each replay, so make it from `ctx.task_id`, and not from the time or by chance."
 )
 
 
@@ -125,8 +127,10 @@ class NewSteps:
         """The undo steps that were registered by code which the checksums miss."""
         self._thread: int | None = None if run.definition.is_async else get_ident()
 
-    def note_call(self, name: str, step: StepCall | None, loop: Awaiting | None) -> None:
-        """Note that the function makes a call which has no outcome."""
+    def note_call(
+        self, name: str, step: StepCall | None, loop: Awaiting | None, *, may_repeat: bool = False
+    ) -> None:
+        """Note that the function makes a call which has no outcome. `may_repeat` checks it in unchanged code too."""
 
         def has_passed(call: str) -> bool:
             return self._has_reached(call) and not (loop and loop.is_awaited(call))
@@ -137,7 +141,7 @@ class NewSteps:
                 finished.place = finished.place | {name}
             elif self._first_uncalled(finished) is not None and not any(map(has_passed, finished.place)):
                 ahead.append(finished)
-        if not (all(each.has_changed for each in ahead) or self._is_from_missed_code(name)):
+        if not (may_repeat or all(each.has_changed for each in ahead) or self._is_from_missed_code(name)):
             ahead = [each for each in ahead if each.has_changed]
         if ahead:
             self.unchecked[name] = ahead
@@ -196,7 +200,7 @@ class NewSteps:
     def check_spawns(self, spawns: Sequence[Spawn], loop: Awaiting | None, *, may_write: bool) -> None:
         """Leave the task to other code if a new spawn repeats a finished one that had another scope, key or name."""
         for spawn in spawns:
-            self.note_call(spawn.step, None, loop)
+            self.note_call(spawn.step, None, loop, may_repeat=self._may_have_another_key(spawn))
             for step in self._equal_calls(spawn.step, spawn.params):
                 if self._is_same_job(spawn, step):
                     self._refuse_call(spawn.step, step, may_write=may_write)
@@ -286,6 +290,15 @@ class NewSteps:
             for earlier in self._equal_calls(step.name, record.params):
                 self._refuse_call(step.name, earlier, may_write=True)
         self.note_places([step.name])
+
+    def _may_have_another_key(self, spawn: Spawn) -> bool:
+        """Whether a new spawn has a key, and the arguments of a stored spawn that the function has not made."""
+        if spawn.new.idempotency_key is None or not self._finished:
+            return False
+        equal = next(self._calls_by_params.equal_to(spawn.params, None), [])
+        steps = {step for step, _ in equal if not self._is_called(step)}
+        # Each attempt may send its own alert.
+        return bool(steps & self._replay.history.of_this_attempt if spawn.handles_retry else steps)
 
     def _equal_calls(self, name: str, params: str) -> list[str]:
         """Return the finished spawns and sends that are ahead of the call `name`, and have the same arguments."""
