@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from dura.app.execution.aio.missing_await import needs_await
+from dura.app.missing_await import needs_await
 
 EXPRESSIONS = [
     "{}", "({} or no)", "(no or {})", "({} and yes)", "(yes and {})", "(yes and {} or no)", "({} if yes else no)",

@@ -46,35 +46,44 @@ def test_key_that_names_a_method_is_refused(app, field, is_method):
         assert ship.spawn(Order("north")).result() == "north"
 
 
-@pytest.mark.parametrize(("undo", "warnings"), [(refund, 1), (partial(refund), 1), (refund_and_wait, 0)])
-def test_async_undo_function_of_an_ordinary_task_is_warned_of_once(app, caplog, undo, warnings):
+@pytest.mark.parametrize("undo", [refund, partial(refund)])
+def test_async_undo_function_of_an_ordinary_task_is_refused_before_the_charge(app, done, undo):
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", undo)
+        ctx.step("charge", done.append, "charge")
+
+    with pytest.raises(TaskFailed, match="the function of step 'refund' is async"):
+        order.spawn().result()
+    assert done == []
+
+
+def test_ordinary_wrapper_of_an_async_undo_function_is_accepted(app):
     @app.task
     def order(ctx: Context) -> str:
-        ctx.on_failure("refund", undo)
+        ctx.on_failure("refund", refund_and_wait)
         return "shipped"
 
-    assert [order.spawn().result() for _ in range(2)] == ["shipped"] * 2
-    assert caplog.text.count("the function of step 'refund' is async") == warnings
+    assert order.spawn().result() == "shipped"
 
 
-def test_async_exit_function_of_an_ordinary_task_is_warned_of_before_the_block(app, caplog, done):
-    @app.task(attempts=1)
+def test_async_exit_function_of_an_ordinary_task_is_refused_before_the_block(app, done):
+    @app.task
     def order(ctx: Context) -> None:
         with ctx.on_exit("refund", refund):
-            done.append("the function of step 'refund' is async" in caplog.text)
+            done.append("block")
 
-    with pytest.raises(TaskFailed, match="async"):
+    with pytest.raises(TaskFailed, match="the function of step 'refund' is async"):
         order.spawn().result()
-    assert done[0] is True
+    assert done == []
 
 
-def test_async_task_may_have_an_async_undo_function(app, caplog):
+def test_async_task_may_have_an_async_undo_function(app):
     @app.task
     async def order(ctx: AsyncContext) -> None:
         ctx.on_failure("refund", refund)
 
-    order.spawn().result()
-    assert "is async" not in caplog.text
+    assert order.spawn().result() is None
 
 
 @pytest.mark.parametrize(

@@ -144,7 +144,7 @@ def test_a_result_that_the_real_function_could_not_have_is_refused(app, step, op
 
 @pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock])
 @pytest.mark.parametrize("has_spec", [True, False])
-def test_a_mock_can_be_the_function_of_an_undo_step(sandbox, app, caplog, make, has_spec):
+def test_a_mock_can_be_the_function_of_an_undo_step(sandbox, app, make, has_spec):
     refund = make(spec=charge if has_spec else None, return_value=None)
 
     @app.task
@@ -155,7 +155,6 @@ def test_a_mock_can_be_the_function_of_an_undo_step(sandbox, app, caplog, make, 
     with pytest.raises(TaskFailed, match="out of stock"):
         refused.spawn().result()
     refund.assert_called_once_with("7")
-    assert "is async" not in caplog.text
 
 
 @pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock])
@@ -192,7 +191,7 @@ def test_a_spy_has_the_result_type_of_its_function_under_real_workers(tmp_path, 
 
 
 @pytest.mark.parametrize("spec", [None, acharge], ids=["plain", "spec"])
-def test_an_async_mock_counts_as_async_in_an_ordinary_task(sandbox, app, caplog, spec):
+def test_an_async_mock_counts_as_async_in_an_ordinary_task(sandbox, app, spec):
     book = mock.AsyncMock(spec=spec, return_value=None)
 
     @app.task(attempts=1)
@@ -203,8 +202,8 @@ def test_an_async_mock_counts_as_async_in_an_ordinary_task(sandbox, app, caplog,
     def booking(ctx: Context) -> None:
         ctx.transaction("book", book)
 
-    order.spawn().result()
-    assert "'refund' is async" in caplog.text
+    with pytest.raises(TaskFailed, match="'refund' is async"):
+        order.spawn().result()
     with pytest.raises(TaskFailed, match="cannot be async"):
         booking.spawn().result()
     book.assert_not_called()

@@ -24,6 +24,7 @@ from dura.app.execution.current_execution import (
     with_handled,
 )
 from dura.app.handle import Handle
+from dura.app.missing_await import needs_await
 from dura.app.task import Task, as_task
 from dura.base.argument_checks import (
     check_allowed_steps,
@@ -149,6 +150,7 @@ class Writer:
             hooks.spawned(ref.task_id)
         return Handle(task.definition, ref.task_id, created=ref.created)
 
+    @needs_await
     async def aspawn[**P, **F, R](
         self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> Handle[R]:

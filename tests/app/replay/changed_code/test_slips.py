@@ -139,6 +139,46 @@ def test_a_call_that_is_dropped_inside_a_step_fails_the_step_at_once(sandbox, ap
     assert (failure_of(handle)[1], done) == ("ctx.spawn(child)", ["start"])
 
 
+@pytest.mark.parametrize("place", ["between steps", "in a step", "without a context", "in an ordinary task"])
+@pytest.mark.parametrize(
+    "call",
+    [
+        "mail.aspawn()", "mail.options(key='k').aspawn()", "mail.ahandle(key='k')", "other.aresult()",
+        "other.astatus()", "other.ainfo()", "other.acancel()", "other.asend(1)", "app.aemit('paid')",
+        "app.aanswer(other, True)", "app.ainfo(other.task_id)", "app.afind()",
+    ],
+)  # fmt: skip
+def test_another_async_call_of_dura_that_is_dropped_fails_its_task(sandbox, app, done, call, place):
+    mail = app.task(name="mail")(lambda: None)
+    names = {"app": app, "mail": mail, "other": mail.spawn(), "done": done}
+    exec(f"def slip():\n    {call}\n    done.append('next line')", names)
+    slip = names["slip"]
+
+    async def between_steps(ctx: AsyncContext) -> None:
+        slip()
+
+    async def in_a_step(ctx: AsyncContext) -> None:
+        await ctx.step("slip", slip)
+
+    async def without_a_context() -> None:
+        slip()
+
+    def in_an_ordinary_task(ctx: Context) -> None:
+        slip()
+
+    handle = app.task(locals()[place.replace(" ", "_")]).spawn()
+    sandbox.advance(minutes=10)
+    assert "does nothing without `await`" in failure_of(handle)[0]
+    assert done == []
+
+
+@_UNAWAITED
+def test_a_dropped_call_outside_of_tasks_is_left_to_python(sandbox, app):
+    mail = app.task(name="mail")(lambda: None)
+    mail.aspawn()
+    assert sandbox.drain() == 0
+
+
 def test_the_calls_are_coroutine_functions_for_inspect_and_for_mocks():
     calls = "step transaction sleep wait_for_event receive ask ask_all poll restart map try_map gather spawn apatched"
     found = inspect.getmembers(AsyncContext, inspect.iscoroutinefunction)

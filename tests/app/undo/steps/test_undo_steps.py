@@ -80,7 +80,7 @@ def test_an_undoing_function_that_was_not_awaited_has_failed(app: Dura, sandbox:
 
     @app.task
     def pay(ctx: Context) -> None:
-        ctx.on_failure("refund", refund)
+        ctx.on_failure("refund", lambda: refund())  # The lambda hides that the function is async.
         raise GiveUp("no money")
 
     with pytest.raises(TaskFailed, match=r"UndoFailed: .* was called and not awaited"):

@@ -1,4 +1,4 @@
-"""Detects a missing `await` on a call of `ctx`, such as a bare `ctx.sleep(...)` or `if ctx.ask(...):`.
+"""Detects a missing `await` on an async call of dura, such as a bare `mail.aspawn(...)` or `if ctx.ask(...):`.
 
 Python only warns about a coroutine that is never awaited, and too late to stop the next line. So this module
 reads the caller's bytecode, once per function, and finds the calls whose result is "wasted": discarded, or
@@ -17,6 +17,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, cast
 from weakref import ref
 
+from dura.app.definitions.store_override import context_of_run
 lazy from dura.base.system.cpython_internals import is_known_python
 
 _TESTS: Final = ("_IF_FALSE", "_IF_TRUE", "TO_BOOL", "UNARY_NOT")
@@ -44,7 +45,7 @@ class _Instruction(NamedTuple):
 
 
 def needs_await[M: Callable[..., Any]](method: M) -> M:
-    """Decorate an async method so that it calls `self._not_awaited(name, frame)` if the caller omits `await`."""
+    """Decorate an async method so that a task which calls it without `await` fails."""
     name = method.__name__
 
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -53,7 +54,9 @@ def needs_await[M: Callable[..., Any]](method: M) -> M:
         if (key := id(code)) not in _wasted:
             _wasted[key] = _wasted_calls(code), ref(code, partial(_wasted.pop, key))
         if (calls := _wasted[key][0]) and name in calls.get(frame.f_lasti, ()):
-            self._not_awaited(name, frame)
+            context = self if hasattr(self, "_not_awaited") else context_of_run.get()
+            if context is not None:
+                context._not_awaited(self, name, frame)  # noqa: SLF001 - a context has no public names but its calls
         return method(self, *args, **kwargs)
 
     return cast("M", inspect.markcoroutinefunction(wraps(method)(call)))
