@@ -159,6 +159,8 @@ class Replay:
     """The steps with `once=True` that this execution has begun."""
     _counts: dict[str, int] = on_first_use(dict)
     """How often each name has been used, so that a repeated call gets a new name such as `name #2`."""
+    _missed_waits: dict[str, int] = on_first_use(dict)
+    """How many waits for each event have ended without it, by the name of the first wait."""
     _key_names: dict[str, str] = on_first_use(dict)
     """Maps each step's current name to the name from which its idempotency key was made."""
     _renamed: dict[str, str] = on_first_use(dict)
@@ -224,6 +226,7 @@ class Replay:
         """Reset the state, so that the function can be replayed once more to find its undo steps."""
         for calls in (self._asked, self._delivered, self._undos, self._exits, self._counts, self._withdrawn):
             calls.clear()
+        self._missed_waits.clear()
         self.skipping, self._replayed = Skipping(), None
         if self._requeued is not None:
             self._requeued.move_on()
@@ -351,6 +354,14 @@ class Replay:
     def note_timeout(self, name: str) -> None:
         """Record that a wait for a task's result has timed out, so that the next wait gets a new name."""
         self._counts[name] = 1
+
+    def event_step(self, name: str) -> str:
+        """Return the step name for a wait for an event: `name`, or `name #2` if one wait has ended without it."""
+        return f"{name} #{self._missed_waits[name] + 1}" if name in self._missed_waits else name
+
+    def note_missed_event(self, name: str) -> None:
+        """Record that a wait has ended without its event, so that the function may wait for the event again."""
+        self._missed_waits[name] = self._missed_waits.get(name, 0) + 1
 
     # --- outcomes -----------------------------------------------------------------------------------------------------
 
