@@ -45,7 +45,7 @@ def check_deploy(
     task without a context, the check only compares the stored arguments with the function's parameters.
 
     These kinds of findings are unsafe. To accept a finding, pass the name that its entry mentions to `allow`.
-    But if a task would wait for corrected code at a new step, say in the code what that step is, or allow the task.
+    But if a task would wait for corrected code at a new step, you must say in the code what that step is.
 
     - `renamed`: A new step or spawn would be made in the place of one that the task has finished or begun.
       Allow the new step.
@@ -79,6 +79,8 @@ def check_deploy(
     These kinds are safe:
 
     - `removed`: A recorded call is not made any more.
+    - `needs_result`, if the step has `new=True`. The finding says whether the code below was checked with guessed
+      results. An exception there is undecided, unless the function raises it on purpose in only one branch.
 
     Args:
         app: The application whose code is checked.

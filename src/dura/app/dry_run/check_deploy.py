@@ -22,7 +22,7 @@ from dura.app.application import Dura
 from dura.app.definitions.code_checksums import OwnCode
 from dura.app.definitions.task_definition import Definition
 from dura.app.dry_run.classify_trace import Judge
-from dura.app.dry_run.findings import Allowed, Findings, Line, Observation
+from dura.app.dry_run.findings import CUT_SHORT, Allowed, Findings, Line, Observation
 from dura.app.dry_run.trace import IdleSelector, Resumed, Trace
 from dura.app.dry_run.write_guard import WriteRefused, needs_upgrade, read_only_engine, reading_only, task_ids
 from dura.app.execution.failures.describe_failure import in_one_line
@@ -214,6 +214,8 @@ class Survey:
             return seen
         if trace.end is not None:
             guessed = cache(lambda: [replay(position, guess) for guess in (True, False)])
+            if trace.end in seen and _needs_declared(trace):
+                seen = self._past_declared(seen, trace, guessed())
             is_safe = all(each.judgement is Judgement.SAFE for each in seen)
             if is_safe and trace.has_placeholders and any(trace.unread.values()):
                 seen = _with_messages(seen, guessed())
@@ -257,6 +259,32 @@ class Survey:
 
     def _judge_of(self, trace: Trace) -> Judge:
         return Judge(trace, self._allowed, partial(self._follows, trace.position.name))
+
+    def _past_declared(
+        self, seen: list[Observation], trace: Trace, guessed: list[Trace]
+    ) -> list[Observation]:
+        """Revise the observations for a function that needs the result of a step with `new=True`.
+
+        The replay with guessed results that gets furthest is judged in full. The other one may leave the function
+        early on purpose, so only its mistakes count, and not the calls that it misses.
+        """
+        left = min(len(each.unreached()) for each in guessed)
+        furthest = [each for each in guessed if len(each.unreached()) == left]
+        found = [each for each in seen if each != trace.end]
+        for other in guessed:
+            is_deliberate = other.end is None or self._judge_of(other).is_expected(other.end)
+            for each in self.judge(other):
+                is_mistake = each.is_certain() or (each.kind in CUT_SHORT and not is_deliberate)
+                is_need = each == other.end and _needs_declared(other)
+                if each.judgement is not Judgement.SAFE and not is_need and (is_mistake or other in furthest):
+                    # The judge blames an exception on the missing result, which would hide its text.
+                    found.append(other.end if other.end and each.error else each)
+        if any(each.kind in CUT_SHORT for each in found):
+            return found
+        last = next(filter(_needs_declared, furthest), None)
+        end = (last or trace).end
+        assert end is not None
+        return [*found, end._replace(judgement=Judgement.SAFE, case="unchecked" if last else "guessed")]
 
     def _with_interrupted(
         self, seen: list[Observation], trace: Trace, guessed: list[Trace]
@@ -449,6 +477,12 @@ def _serve(jobs: SimpleQueue[Callable[[Runner], None] | None], runner: Runner) -
     with closing(django_connections), closing(runner):
         for job in iter(jobs.get, None):
             job(runner)
+
+
+def _needs_declared(trace: Trace) -> bool:
+    """Whether a replay has ended because the function uses the result of a step with `new=True`."""
+    end = trace.end
+    return end is not None and end.kind is FindingKind.NEEDS_RESULT and end.step in trace.declared
 
 
 def _with_messages(seen: list[Observation], guessed: list[Trace]) -> list[Observation]:

@@ -113,6 +113,29 @@ class Judge:
                 return self._of_end(end)
         return None
 
+    def is_expected(self, end: Observation) -> bool:
+        """Whether the old code would probably end in the same way, so that the change is not to blame.
+
+        That is assumed if the function writes to a store, raises on purpose, or raises the same type of
+        exception as in the task's last attempt.
+        """
+        if end.kind is not FindingKind.RAISES or (error := end.error) is None:
+            return end.kind is not FindingKind.HANGS
+        if isinstance(self._position, Resumed):
+            # Only a deliberate exception is acceptable here. Any other would make the task ask the operator
+            # again, and people run this check to learn whether the answer `again` will work.
+            return isinstance(error, RetryAfter) or is_on_purpose(
+                error, self._trace.execution.definition.give_up_on
+            )
+        if isinstance(error, _DECISIONS) or type(error).__name__ == self._position.last_failure().get("type"):
+            return True
+        last = error.__traceback__
+        while last is not None and last.tb_next is not None:
+            last = last.tb_next
+        if last is None or not self._trace.own.has(last.tb_frame):
+            return False
+        return last.tb_frame.f_code.co_code[last.tb_lasti] == opmap.get("RAISE_VARARGS")
+
     def _with_held(self, observations: Iterator[Observation]) -> Iterator[Observation]:
         """Mark the observations of calls at which a worker would wait, and add one for each other such line of code.
 
@@ -190,34 +213,11 @@ class Judge:
         """Return the observation for a function that ended beyond the task's position."""
         failed_step = end.error.step if isinstance(end.error, StepFailed) else None
         seen = self._of_end(end)._replace(is_beyond=True, recorded=failed_step)
-        if not (self._trace.has_placeholders or self._is_expected(end)):
+        if not (self._trace.has_placeholders or self.is_expected(end)):
             return seen
         if seen.kind is FindingKind.RAISES:
             seen = seen._replace(case="expected" if failed_step is None else "stored failure")
         return seen._replace(judgement=Judgement.SAFE)
-
-    def _is_expected(self, end: Observation) -> bool:
-        """Whether the old code would probably end in the same way, so that the change is not to blame.
-
-        That is assumed if the function writes to a store, raises on purpose, or raises the same type of
-        exception as in the task's last attempt.
-        """
-        if end.kind is not FindingKind.RAISES or (error := end.error) is None:
-            return end.kind is not FindingKind.HANGS
-        if isinstance(self._position, Resumed):
-            # Only a deliberate exception is acceptable here. Any other would make the task ask the operator
-            # again, and people run this check to learn whether the answer `again` will work.
-            return isinstance(error, RetryAfter) or is_on_purpose(
-                error, self._trace.execution.definition.give_up_on
-            )
-        if isinstance(error, _DECISIONS) or type(error).__name__ == self._position.last_failure().get("type"):
-            return True
-        last = error.__traceback__
-        while last is not None and last.tb_next is not None:
-            last = last.tb_next
-        if last is None or not self._trace.own.has(last.tb_frame):
-            return False
-        return last.tb_frame.f_code.co_code[last.tb_lasti] == opmap.get("RAISE_VARARGS")
 
     def _is_behind(self) -> bool:
         """Whether the replay ended before it reached the task's current position in its history.

@@ -226,9 +226,10 @@ def test_the_copy_of_a_rerun_does_not_repeat_a_kept_step(shop):
 def test_allowing_a_step_does_not_hide_that_its_tasks_would_wait(shop):
     shop.start(OLD)
     shop.deploy(lines(step("weigh"), OLD))
-    with pytest.raises(UnsafeDeploy, match=r'(?s)new=True.*allow=\["order"\]'):
-        check_deploy(shop.app, allow=["weigh"])
-    assert check_deploy(shop.app, allow=["order"]).findings[0].judgement == "allowed"
+    for name in ("weigh", "order", "*"):
+        with pytest.raises(UnsafeDeploy, match="new=True") as caught:
+            check_deploy(shop.app, allow=[name])
+        assert "allow=" not in str(caught.value)
     shop.deploy(lines(step("weigh", new=True), OLD))
     assert [(each.judgement, each.step) for each in check_deploy(shop.app).findings] == [("safe", "weigh")]
 
@@ -628,3 +629,51 @@ def test_each_attempt_may_spawn_an_alert_with_a_key_of_its_own(shop):
     shop.start(f"try:\n    1 / (ctx.attempt > 2)\nexcept ZeroDivisionError:\n    {alert}\n    raise")
     shop.sandbox.advance(minutes=10)
     assert shop.ends() == ["alert"] * 2
+
+
+RISK = 'risk = await ctx.step(Step("risk", new=True), int, 1)'
+ASK = 'await ctx.ask("approve", "Ship?")'
+
+
+def report_below_a_new_step(shop, *body):
+    shop.start(lines(CHARGE, ASK))
+    shop.deploy(lines(RISK, *body))
+    try:
+        return check_deploy(shop.app)
+    except UnsafeDeploy as unsafe:
+        return unsafe.report
+
+
+@pytest.mark.parametrize(
+    ("use", "words"),
+    [
+        ("if risk > 5:\n    return", "checked with guessed results"),
+        ("if not risk:\n    raise GiveUp('fraud')", "checked with guessed results"),
+        ("label = f'{risk}'", "checked with guessed results"),
+        ("while risk or not risk:\n    pass", "was not checked"),
+    ],
+)
+def test_a_dry_run_passes_a_declared_step_whose_result_is_needed(shop, use, words):
+    report = report_below_a_new_step(shop, use, CHARGE, ASK)
+    [finding] = (each for each in report.findings if each.kind == "needs_result")
+    assert (report.is_safe, finding.step) == (True, "risk")
+    assert words in finding.message
+    assert (shop.is_held(), shop.done) == (False, ["charge"])
+
+
+@pytest.mark.parametrize(
+    ("body", "judgement"),
+    [
+        (("if risk > 5:\n    return", PAY, ASK), "unsafe"),
+        ((f"if risk > 5:\n    {step('review')}\n    return", CHARGE, ASK), "unsafe"),
+        (("if risk > 5:\n    return", CHARGE, ASK.replace("Ship", "Send")), "unsafe"),
+        (("if risk > 5:\n    return", CHARGE, ASK.replace("approve", "review")), "unsafe"),
+        (("if risk > 5:\n    return", "missing", CHARGE, ASK), "undecided"),
+        (("if risk > 5:\n    missing", CHARGE, ASK), "undecided"),
+        (("if risk > 5:\n    return", "raise GiveUp('always')", CHARGE, ASK), "undecided"),
+        (("missing", CHARGE, ASK), "undecided"),
+    ],
+)
+def test_a_declared_step_hides_no_mistake_below_it(shop, body, judgement):
+    report = report_below_a_new_step(shop, *body)
+    assert (report.is_safe, report.findings[0].judgement) == (False, judgement)
