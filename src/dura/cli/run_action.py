@@ -282,7 +282,8 @@ def confirmed(
 
 def _needs_confirmation(plan: Plan, allow: Sequence[str]) -> bool:
     risks_whole_task = any(not step for _, step in plan.risks)
-    return risks_whole_task or plan.may_undo_others or bool(not_allowed(plan.at_risk, allow))
+    concerns_others = plan.may_undo_others or bool(plan.respawned)
+    return risks_whole_task or concerns_others or bool(not_allowed(plan.at_risk, allow))
 
 
 def _show_plans(engine: DurableEngine, plans: list[Plan]) -> None:

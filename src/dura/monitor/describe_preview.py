@@ -83,6 +83,7 @@ def sentences(
         if is_done and text.startswith(_CANCELLED):
             text = text.replace("will be", "were" if len(tasks) > 1 else "was", 1)
         found.append(Sentence(printable(f"{subject} {text}."), phrase.is_warning))
+    found += _respawn_warning(plans)
     if above := list(dict.fromkeys(step for plan in plans for step in plan.reactions_above)):
         text = f"A parent has reacted to the failure with {_steps(above)}, and may no longer want this work."
         found.append(Sentence(printable(text), is_warning=True))
@@ -189,6 +190,7 @@ def _rerun_sentences(plan: RerunPlan) -> list[Sentence]:
         # The operator relies on this list, so it is never shortened.
         Sentence(f"It runs {_steps(task.repeated, len(task.repeated))} again, with new idempotency keys."),
         *(Sentence(text.format(_steps(steps)), is_warning=True) for text, steps in warnings.items() if steps),
+        *_respawn_warning([plan]),
     ]
     if plan.is_handler:
         text = "Failed checkpoints are not stored. If the handler caught such a failure, the copy repeats that call."
@@ -202,6 +204,17 @@ def _rerun_sentences(plan: RerunPlan) -> list[Sentence]:
     found.append(Sentence("A step that finished later runs again even if it comes earlier in the code."))
     found.append(Sentence("The code between the steps runs again."))
     return [each._replace(text=printable(each.text)) for each in found]
+
+
+def _respawn_warning(plans: Sequence[Plan]) -> list[Sentence]:
+    tasks = {each.task_id: each for plan in plans for each in plan.respawned}
+    if not (steps := [step for each in tasks.values() for step in each.repeated]):
+        return []
+    text = (
+        f"New tasks may repeat {plural(len(steps), 'finished step')} of {plural(len(tasks), 'descendant')}, "
+        f"with new idempotency keys: {_listed(list(dict.fromkeys(steps)))}."
+    )
+    return [Sentence(printable(text), is_warning=True)]
 
 
 def _fate(task: TaskPlan, now: datetime) -> str:

@@ -99,6 +99,8 @@ class Plan:
     """The parent of a cancelled task, if it has undo steps pending and may wait for the result later."""
     reactions_above: tuple[str, ...] = ()
     """The steps with which the ancestors of a requeued task have reacted to its failure."""
+    respawned: tuple[TaskPlan, ...] = ()
+    """The descendants whose spawns are repeated, so that new tasks may run their `repeated` steps again."""
 
     @property
     def changed(self) -> tuple[TaskPlan, ...]:
@@ -127,7 +129,7 @@ class Plan:
         unwanted += [(self.task.task_id, step) for step in self.reactions_above]
         return frozenset(unwanted).union(
             (each.task_id, step)
-            for each in (self.task, *self.family)
+            for each in (self.task, *self.family, *self.respawned)
             for step in (*each.at_risk, *each.repeated, *each.handlers, *each.since_timeout)
         )
 

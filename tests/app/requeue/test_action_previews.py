@@ -14,6 +14,7 @@ from dura.actions.action import Status, Target
 from dura.actions.cancel import Cancel
 from dura.actions.perform import perform, perform_all
 from dura.actions.requeue import Requeue
+from dura.actions.spawn_actions import RerunFromStep
 from dura.actions.task_actions import SetResult
 from dura.monitor.dry_run_report import report_lines
 from dura.records.action_previews import Fate
@@ -493,3 +494,83 @@ def test_a_requeue_that_needs_a_child_to_ship_again_is_refused_with_advice(app, 
     assert dura("requeue", child, "--from-scratch").code == dura("requeue", handle.task_id).code == 0
     sandbox.drain()
     assert (handle.status(), world.done.count("ship")) == ("completed", 2)
+
+
+# --- the steps of children that are spawned again ---------------------------------------------------------------------
+
+
+def vouchers(app, sandbox, world, how):
+    """Runs a campaign whose three children each buy a voucher, and returns its handle."""
+
+    @app.task
+    def receipt(customer: int) -> None:
+        world.call("receipt")
+
+    @app.task
+    def voucher(ctx: Context, customer: int) -> None:
+        ctx.step("buy", world.call, "buy")
+        receipt.spawn(customer).result()
+
+    @app.task
+    def campaign(ctx: Context) -> None:
+        ctx.step("list", list)
+        if how == "map":
+            ctx.map("vouchers", voucher, range(3))
+        elif how == "in a step":
+            ctx.step("vouchers", lambda: [voucher.spawn(each).task_id for each in range(3)])
+        else:
+            prefix = {"spawn": None, "key": "voucher", "step key": ctx.step_key("list")}[how]
+            ctx.step("vouchers", list)
+            for each in range(3):
+                voucher.options(key=prefix and f"{prefix}:{each}").spawn(each).result()
+        ctx.step("report", world.call, "report")
+
+    handle = campaign.spawn()
+    sandbox.drain()
+    world.done.clear()
+    world.down.clear()
+    return handle
+
+
+@pytest.mark.parametrize("is_rerun", [False, True])
+@pytest.mark.parametrize("step", ["list", "vouchers"])
+@pytest.mark.parametrize("how", ["map", "in a step", "spawn", "key", "step key"])
+def test_a_plan_counts_the_steps_that_new_descendants_repeat(app, sandbox, world, how, step, is_rerun):
+    if not is_rerun:
+        world.down.add("report")
+    handle = vouchers(app, sandbox, world, how)
+    action, options = (RerunFromStep, {"step": step}) if is_rerun else (Requeue, {"from_step": step})
+    plan = plan_of(app, handle, action, **options)
+    assert act(app, handle, action, **options).done
+    sandbox.drain()
+    counted = sorted(name for task_id, name in plan.risks if task_id != handle.task_id)
+    assert counted == sorted(each for each in world.done if each != "report")
+    assert len(counted) == (0 if how == "key" or (how == "step key" and not is_rerun) else 6)
+
+
+def test_the_command_asks_before_new_children_repeat_finished_steps(app, sandbox, world, dura, terminal):
+    world.down.add("report")
+    handle = vouchers(app, sandbox, world, "map")
+    done = dura("requeue", handle.task_id, "--from-step", "vouchers")
+    assert (done.code, len(terminal), handle.status()) == (1, 1, "failed")
+    assert "6 finished steps of 6 descendants, with new idempotency keys: 'buy' and 'receipt'" in done.err
+
+    assert dura("requeue", handle.task_id, "--from-step", "report").code == 0
+    sandbox.drain()
+    assert (len(terminal), world.done) == (1, ["report"])
+
+
+def test_the_replacement_of_an_undone_task_counts_the_steps_of_its_children(app, sandbox, world):
+    @app.task
+    def voucher(ctx: Context, customer: int) -> None:
+        ctx.step("buy", world.call, "buy")
+
+    @app.task
+    def campaign(ctx: Context) -> None:
+        ctx.on_failure("apologise", world.call, "apologise")
+        ctx.map("vouchers", voucher, range(3))
+        raise GiveUp("no budget")
+
+    handle = campaign.spawn()
+    sandbox.drain()
+    assert [each.repeated for each in plan_of(app, handle).respawned] == [("buy",)] * 3

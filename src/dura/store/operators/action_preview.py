@@ -27,6 +27,7 @@ from dura.records.constants import FINISHED
 from dura.records.step_outcomes import FAILED_CALLS, Ending, Stored, group_in
 from dura.store.operators import requeue_checks
 from dura.store.operators.outcomes_to_forget import FAILED_ENDS, CheckpointHead, Past, Rewind
+from dura.store.operators.respawned_children import respawned
 from dura.store.operators.task_with_run import (
     HAS_CHILDREN,
     Task,
@@ -157,7 +158,15 @@ def plan_requeue(
     above: tuple[str, ...] = ()
     if root.parent_id and has_ended and rewind.minds_ancestors(root.read_ending()):
         above = read(partial(requeue_checks.reactions_of_ancestors, task_id=task_id))
-    return Plan(task=task, family=tuple(family.values()), reactions_above=above)
+    below: list[TaskPlan] = []
+    for each in (task, *family.values()):
+        if each.repeated:
+            below += read(
+                partial(
+                    respawned, task_id=each.task_id, repeated=each.repeated, keeps_id=not each.is_replaced
+                )
+            )
+    return Plan(task=task, family=tuple(family.values()), reactions_above=above, respawned=tuple(below))
 
 
 def plan_again(read: Reader, now: str, task_id: str) -> Plan | None:

@@ -23,6 +23,7 @@ from dura.records.constants import NOT_STEPS
 from dura.records.step_outcomes import CallKind
 from dura.store.operators.audit_log import Actor, record
 from dura.store.operators.outcomes_to_forget import Past, Rewind
+from dura.store.operators.respawned_children import respawned
 from dura.store.operators.task_with_run import read_task
 from dura.store.queries.engine_queries import readable
 from dura.store.spawning.insert_tasks import insert_for_callers
@@ -87,6 +88,7 @@ def plan(connection: Connection, task_id: str, step: str) -> RerunPlan:
             repeated=_names(repeated),
             irreversible=tuple(each.step for each in repeated if (each.was or each.step) in original.marks),
         ),
+        respawned=tuple(respawned(connection, task_id, _names(repeated), keeps_id=False)),
         step=step,
         copied=tuple(each.step for each in kept),
         children=tuple(each.child_id for each in kept if each.child_id),

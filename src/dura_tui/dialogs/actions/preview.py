@@ -173,7 +173,7 @@ class PlanView(VerticalScroll, can_focus=False):
             why = shortened(str(refusal), request.target)
             warnings.append(cell(f"✗ {request.action.label} refused{which}: {why}", "red"))
         risks = frozenset(risk for plan in every for risk in plan.risks)
-        tasks = (each for plan in every for each in (plan.task, *plan.family))
+        tasks = (each for plan in every for each in (plan.task, *plan.family, *plan.respawned))
         return Reading(
             plans=plans,
             risks=risks,
