@@ -55,7 +55,7 @@ _ENTRY: Final = rf'(?:{_QUOTED_ENTRY}|{_QUOTED_VALUE_ENTRY.pattern}|(?!")[^\s,=]
 _PARAM_TERM: Final = re.compile(rf"-?(?i:param):{_ENTRY}(?:,{_ENTRY})*(?!\S)")
 """A complete term with the field `param`, in which each value has a `=`."""
 
-LATER_FIELDS: Final = ("ended", "acknowledged", "meta", "param")
+LATER_FIELDS: Final = ("ended", "acknowledged", "needs", "meta", "param")
 """The fields whose names begin a term only if the value fits the field.
 
 Otherwise a word such as `acknowledged:17` is free text, so that a key such as `ended:order_17` can be found.

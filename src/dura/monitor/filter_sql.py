@@ -21,6 +21,7 @@ from dura.db.read_transaction import LAST_ROWID, ReadTransaction
 from dura.db.tables.task_counters import IS_REPLACED
 from dura.errors import InvalidValue
 from dura.filters.param_match import Member, visible_members
+from dura.monitor.repair_sql import NEEDS_REPAIR
 from dura.records import Condition, KnownWords
 from dura.records.constants import NOT_STEPS
 from dura.records.monitor.queries import StoredState
@@ -240,6 +241,10 @@ def _alike(name: str, value: str, error: str, bind: Binder) -> str:
         if value not in ("yes", "no"):
             raise InvalidValue(f"acknowledged must be yes or no, not {value!r}")
         return ACKNOWLEDGED if value == "yes" else f"(t.state = 'failed' AND NOT {ACKNOWLEDGED})"
+    if name == "needs":
+        if value != "repair":
+            raise InvalidValue(f"needs must be repair, not {value!r}")
+        return NEEDS_REPAIR
     if name == "audit":
         return _CHANGED_BY.format(entry=bind(pasted_id(value)))
     if name == "meta":

@@ -43,7 +43,7 @@ _FIELD: Final = re.compile(r"(-?)([A-Za-z_]+)(:|>=|<=|>|<)")
 def known_words(snapshot: Snapshot | None) -> Words:
     """Return the values that Tab can complete for each filter field, including those found in the snapshot."""
     words: dict[str, Sequence[str]] = {"state": [state.value for state in State], "action": tuple(ACTIONS)}
-    words |= {"ended": ("1h", "15m", "1d", "7d"), "acknowledged": ("no", "yes")}
+    words |= {"ended": ("1h", "15m", "1d", "7d"), "acknowledged": ("no", "yes"), "needs": ("repair",)}
     if snapshot is not None:
         words["name"] = sorted({row.name for row in snapshot.counts})
         words["queue"] = sorted({row.queue for row in snapshot.counts})

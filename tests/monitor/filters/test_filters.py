@@ -160,7 +160,7 @@ CONDITIONS = st.one_of(
             [
                 name
                 for name in TASK_FIELDS
-                if name not in ("state", "age", "ended", "acknowledged", "attempts", "meta", "param")
+                if name not in ("state", "age", "ended", "acknowledged", "needs", "attempts", "meta", "param")
             ]
         ),
         st.lists(VALUES, min_size=1, max_size=3),

@@ -215,7 +215,11 @@ def test_every_field_of_the_language_is_answered_by_the_store(shop: DurableEngin
             if FIELDS[name].is_number
             else Condition(
                 field=name,
-                values=({"acknowledged": "no", "meta": "a=b", "param": "a=b"}.get(name, "failed"),),
+                values=(
+                    {"acknowledged": "no", "needs": "repair", "meta": "a=b", "param": "a=b"}.get(
+                        name, "failed"
+                    ),
+                ),
             )
         )
         snapshot = monitor.snapshot(

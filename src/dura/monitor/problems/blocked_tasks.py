@@ -49,6 +49,7 @@ from dura.monitor.problems.problem import (
     tasks_wait,
     text_filter,
 )
+from dura.monitor.problems.unsettled_effects import unsettled_holdups, unsettled_problem
 from dura.monitor.problems.worker_problems import fate
 from dura.monitor.task import explain
 from dura.monitor.task.diagnose_running import TROUBLE, Surroundings, Wait
@@ -108,6 +109,7 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
                 holdup = replace(holdup, growing=_has_grown(tx, reasons))
             groups[key] = _merged(groups[key], holdup) if key in groups else holdup
     sleepers = [*_too_late(tx), *_not_reading(tx, live), *_held_back(live, due)]
+    sleepers += unsettled_holdups(tx)
     tx.truncated |= live.is_partial or not set(Surroundings._fields).isdisjoint(tx.truncated_parts)
     return (*(_with_ids(tx, each) for each in groups.values() if each.tasks or each.waiting), *sleepers)
 
@@ -369,6 +371,8 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         first, end = holdup.chain[0].cause, holdup.end.cause
         if end in (Cause.NO_POOL, Cause.NOT_TAKEN, Cause.PAUSED, Cause.CANNOT_RUN):
             yield _of_waiting(holdup, snapshot, now)
+        elif first is end and end in (Cause.QUESTION, Cause.TASK):
+            yield unsettled_problem(holdup, snapshot.file.path, now)
         elif end in _WEIGHTS or first is end is Cause.RUNNING:
             yield _of_running(holdup, snapshot, now)
         elif first in (Cause.HELD_BACK, Cause.RATE, Cause.MESSAGE):

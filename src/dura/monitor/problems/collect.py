@@ -272,8 +272,12 @@ def _what_is_retried(retry: StepRetry) -> str:
 
 
 def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """Yield a notice for the open questions. Questions about undoing a task get a warning elsewhere."""
-    asked = [each for each in snapshot.questions if not (each.question and each.question.before_undo)]
+    """Yield a notice for the open questions. dura's own questions get warnings elsewhere."""
+    asked = [
+        each
+        for each in snapshot.questions
+        if not (each.question and (each.question.before_undo or each.question.in_doubt))
+    ]
     if not asked:
         return
     expires = min((each.timeout_at for each in asked if each.timeout_at is not None), default=None)

@@ -15,8 +15,7 @@ from functools import partial
 from typing import Final, Literal
 
 from dura.base.clock import add_seconds
-from dura.base.reserved_names import CHILDREN_ENDED, UNDO_QUESTION
-from dura.base.states import OutcomeKind
+from dura.base.reserved_names import UNDO_QUESTION
 from dura.base.text.display import number, printable, short_id
 from dura.base.text.shell_quoting import quoted, quoted_path
 from dura.db.connection import Row
@@ -29,6 +28,7 @@ from dura.monitor.format.format_values import ago
 from dura.monitor.lists.store.schedules import schedules_named
 from dura.monitor.lists.tasks.failures import brief_error, group_key, main_error, summary
 from dura.monitor.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, some
+from dura.monitor.repair_sql import FAILED_WITH_IT, HANDLED, PARENT_ACKNOWLEDGED
 from dura.monitor.task import explain
 from dura.monitor.task.error import HAD_FAILED, raised_at
 from dura.records import Condition, OpenFailures, Snapshot, TasksWithDiscrepancy
@@ -61,22 +61,6 @@ _OF_OTHER_KIND: Final = "{error} || ' ' || {name} NOT IN (SELECT value FROM json
 _WITH_PARENT: Final = "tasks t LEFT JOIN tasks p ON p.task_id = t.parent_id"
 """SQLite reads through a task's params to reach its other columns. A join does so once for consecutive children of
 one parent, while a subquery would do it for each child."""
-
-_FAILED_WITH_IT: Final = "p.state = 'failed' AND p.terminal_at >= t.terminal_at"
-
-_PARENT_ACKNOWLEDGED: Final = (
-    f"COALESCE({_FAILED_WITH_IT} AND p.acknowledged_run = p.last_attempt_run, FALSE)"
-)
-
-_HANDLED: Final = f"""
-    COALESCE(p.state, 'failed') != 'failed' AND (
-        EXISTS (SELECT 1 FROM waits w
-            WHERE w.event_name = '{CHILDREN_ENDED}' || t.parent_id || '/' || t.parent_step @for_each_row)
-        OR EXISTS (SELECT 1 FROM checkpoints c
-            WHERE c.task_id = t.parent_id AND c.updated_at >= t.terminal_at AND c.kind = CASE
-            WHEN EXISTS (SELECT 1 FROM checkpoints s WHERE s.child_id = t.task_id @for_each_row)
-            THEN '{OutcomeKind.FAILED_RESULT}' ELSE '{OutcomeKind.FAILED_GROUP}' END @for_each_row))
-"""  # noqa: S608 - constants
 
 
 def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
@@ -188,9 +172,9 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
                r.gave_up, r.error_origin = '{Origin.APPLICATION}' AS is_namesake
         FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.last_attempt_run, t.parent_id, t.enqueue_at, t.ending,
                      t.schedule, {MAY_BE_OUTDATED} AS may_be_outdated,
-                     CASE WHEN {_FAILED_WITH_IT} THEN p.task_id END AS failed_parent FROM {_WITH_PARENT}
+                     CASE WHEN {FAILED_WITH_IT} THEN p.task_id END AS failed_parent FROM {_WITH_PARENT}
               WHERE t.state = 'failed' AND {UNACKNOWLEDGED} AND {condition}
-              AND NOT ({_PARENT_ACKNOWLEDGED}) AND NOT ({_HANDLED})
+              AND NOT ({PARENT_ACKNOWLEDGED}) AND NOT ({HANDLED})
                   AND t.terminal_at >= :since ORDER BY t.terminal_at DESC LIMIT :most) t
         CROSS JOIN runs r ON r.run_id = t.last_attempt_run
         """),  # noqa: S608 - constants

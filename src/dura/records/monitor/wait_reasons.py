@@ -102,6 +102,7 @@ class Reason(Labelled):
     It is the question, the error before a retry, the worker of an abandoned step, the id of a cancelled task
     that still holds a slot, why no worker can run the task, the topics of unread messages, or why a step that
     has long shown no progress may only be slow. For a lost lease, it says whether the worker has survived.
+    In a `Holdup` of undo steps, it is the name of the descendant that they wait for.
     """
     since: datetime | None = None
     """When the reason began."""

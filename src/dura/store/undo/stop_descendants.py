@@ -50,7 +50,9 @@ def stop_or_sleep(tx: Transaction, holder: Holder) -> bool:
     If it has not, the run is put to sleep, which ends the claim.
     """
     task_id = require_held(tx, holder.run_id, holder.token).task_id
-    tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, FAMILY_STEP))
+    earlier = tx.execute(
+        "DELETE FROM waits WHERE task_id = ? AND step_name = ? RETURNING asked_at", (task_id, FAMILY_STEP)
+    ).fetchall()
     if not (members := _own_members(tx, task_id)):
         return True
     live = [each.task_id for each in members if each.is_live]
@@ -58,17 +60,21 @@ def stop_or_sleep(tx: Transaction, holder: Holder) -> bool:
     awaited = _unfinished(tx, task_id, live) or _executing(tx, [each.task_id for each in members])
     if awaited is None:
         return True
-    sleep_for(tx, holder, awaited)
+    sleep_for(tx, holder, awaited, since=earlier[0][0] if earlier else None)
     return False
 
 
-def sleep_for(tx: Transaction, holder: Holder, awaited: Awaited) -> None:
-    """Put the claimed run to sleep until a member has ended. It frees the slot of a limit above 1, for the members."""
+def sleep_for(tx: Transaction, holder: Holder, awaited: Awaited, *, since: str | None = None) -> None:
+    """Put the claimed run to sleep until a member has ended. It frees the slot of a limit above 1, for the members.
+
+    `since` is when the task began to wait for its family, if it has only woken to look again.
+    """
     run, event = require_held(tx, holder.run_id, holder.token), f"{ENDED}{awaited.task_id}"
     tx.execute(
-        "INSERT INTO waits (run_id, step_name, task_id, event_name, kind, subject) VALUES (?, ?, ?, ?, 'family', ?) "
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, kind, subject, asked_at) "
+        "VALUES (?, ?, ?, ?, 'family', ?, ?) "
         "ON CONFLICT (task_id, step_name) DO UPDATE SET event_name = excluded.event_name, subject = excluded.subject",
-        (run.run_id, FAMILY_STEP, run.task_id, event, awaited.task_id),
+        (run.run_id, FAMILY_STEP, run.task_id, event, awaited.task_id, since or tx.now),
     )
     put_to_sleep(tx, run, SleepCause.EVENT, awaited.until, wake_event=event)
     if run.linked == LIMITED:
