@@ -35,6 +35,7 @@ lazy from dura.store.operators.action_preview import plan_requeue
 lazy from dura.store.operators.bulk_actions import reschedule_all
 lazy from dura.store.operators.outcomes_to_forget import Rewind
 lazy from dura.store.operators.reschedule import objections, warning
+lazy from dura.store.operators.set_result import settles_for_family
 
 
 def _priority(text: str, _: datetime) -> int:
@@ -391,9 +392,12 @@ class SetResult(PlannedRequest):
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """Store the step's result, and requeue the task if it has failed."""
-        target, plan = self.target, self.confirmed_plan(engine)
+        target = self.target
+        is_doubt = engine.database.read(partial(settles_for_family, task_id=self.task_id, step=self.step))
+        plan = None if is_doubt else self.confirmed_plan(engine)
         ref = engine.set_step_result(
             self.task_id, self.step, self.value, actor=person(actor), reason=reason, seen_run_id=target.run_id
         )
-        text = f"set the result of step {self.step!r}: {target.title} resumes with it"
+        then = "now counts it as done" if is_doubt else "resumes with it"
+        text = f"set the result of step {self.step!r}: {target.title} {then}"
         return with_plan(Outcome(text, task=ref), plan, engine, only_warnings=True)

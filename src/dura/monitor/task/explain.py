@@ -468,8 +468,7 @@ def doubt_advice(steps: Sequence[str]) -> str:
     return (
         f"answer `fail` only if {condition}, because `fail` runs the undo steps; `again` resumes the "
         "task, even if it was cancelled, and may repeat the step with the same idempotency key; `dura "
-        "set-result` resumes the task without repeating the step, unless the step is in a cancelled "
-        "or undone child"
+        "set-result` says that the step has happened, and does not repeat it"
     )
 
 

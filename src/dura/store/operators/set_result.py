@@ -7,15 +7,18 @@ because its run has already read the history.
 An event can be emitted only once, so a payload that the waiting code rejects can be replaced too, for that
 task alone. A task that is waiting for an operator to choose between resuming and undoing is treated like a
 failed task, and the result replaces the operator's answer.
+
+A task may also ask about the irreversible step of a descendant. A result for that step, given to either task,
+settles the question. It does so even if the descendant cannot resume, and then only records that the step happened.
 """
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from dura.base.reserved_names import RATE_STEP, UNDO_QUESTION, WaitKind
-from dura.base.states import OutcomeKind, SleepCause, State
+from dura.base.states import TERMINAL, OutcomeKind, SleepCause, State
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import InvalidValue
@@ -26,12 +29,12 @@ from dura.store.operators.audit_log import Actor, record
 from dura.store.operators.outcomes_to_forget import Past, Rewind
 from dura.store.operators.requeue import requeue, resume_waiting
 from dura.store.operators.simple_actions import shortened
-from dura.store.operators.task_with_run import Seen, Task, find_as_seen
+from dura.store.operators.task_with_run import Seen, Task, find_as_seen, find_task
 from dura.store.queries.engine_queries import readable
-from dura.store.steps import step_attempts
+from dura.store.steps import irreversible_steps, step_attempts
 from dura.store.steps.checkpoint_rows import forget, write
 from dura.store.steps.failure_reasons import FINAL, holds, step_in
-from dura.store.undo import undo_question
+from dura.store.undo import descendants, undo_answer, undo_question
 from dura.store.undo.undo_question import Asking
 from dura.store.waits import streams
 from dura.store.waits.events import UnfitPayload, unfit_payload
@@ -100,16 +103,16 @@ class _Step:
     """Set if the step's outcome is a payload that the task's code rejects, and has never used."""
 
 
-def stray_workers(connection: Connection, task_id: str, now: str) -> dict[str, bool]:
-    """Return the workers that may still be executing a step of the task without holding its claim.
+def stray_workers(connection: Connection, task_id: str, step: str, now: str) -> dict[str, bool]:
+    """Return the workers that may still be executing a step without a claim, in the task that has `step`.
 
     Each worker id maps to whether its pool has stopped or stopped sending heartbeats.
     """
-    rows = connection.execute(
-        "SELECT abandoned_by FROM dura_calls WHERE task_id = ? AND abandoned > 0", (task_id,)
-    )
-    workers = {worker for (worker,) in rows}
-    workers.update(_interrupted(connection, task_id, undo_question.find(connection, task_id)).values())
+    workers = set()
+    for owner in undo_question.owners_of(connection, task_id, step) or [task_id]:
+        sql = "SELECT abandoned_by FROM dura_calls WHERE task_id = ? AND abandoned > 0"
+        workers.update(worker for (worker,) in connection.execute(sql, (owner,)).fetchall())
+        workers.update(_interrupted(connection, owner, undo_question.find(connection, owner)).values())
     return dict.fromkeys(filter(None, workers), False) | heartbeat_ended(connection, workers, now)
 
 
@@ -118,18 +121,23 @@ def set_result(
 ) -> TaskRef:
     """Store a JSON value as the result of a step, and let the task resume.
 
-    `gone` lists those of the `stray_workers` whose processes are known to have ended.
+    Return the run of the task that has the step. `gone` lists those of the `stray_workers` whose processes
+    are known to have ended.
     """
     action = f"set the result of step {name!r} of"
-    task = find_as_seen(tx, task_id, seen, action)
-    asking = undo_question.find(tx.connection, task_id)
-    if why := _UNDOING if task.ending is not None else _REFUSED_IN.get(task.state):
-        raise task.refused(action, why)
+    task = _owner(tx, find_as_seen(tx, task_id, seen, action), name, action)
+    asking = undo_question.find(tx.connection, task.task_id)
+    askers = _asking_tasks(tx.connection, task_id, task.task_id, name)
     steps = _steps(tx, task, asking)
-    if (step := next((each for each in steps if name in (each.name, each.first_name)), None)) is None:
-        raise task.refused(action, _unknown(tx, task, steps, asking))
-    if why := _objection(tx, task, step, steps, asking):
+    step = next((each for each in steps if name in (each.name, each.first_name)), None)
+    why = _UNDOING if task.ending is not None else _REFUSED_IN.get(task.state)
+    is_busy = why is not None and task.state not in TERMINAL
+    if why is None:
+        why = _unknown(tx, task, steps, asking) if step is None else _objection(tx, task, step, steps, asking)
+    doubt = irreversible_steps.asked_about(tx.connection, task.task_id, name)
+    if why is not None and (is_busy or doubt is None):
         raise task.refused(action, why)
+    step = step or _Step(name, name)
     if step.worker is not None and step.worker not in gone:
         why = (
             f"a call of this step may still be running on worker {step.worker}. Wait until the call has "
@@ -141,11 +149,59 @@ def set_result(
     if step.outcome is not None and (step.outcome.given_by is not None or step.unfit is not None):
         (old,) = tx.execute("SELECT state FROM checkpoints WHERE rowid = ?", (step.outcome.row,)).fetchone()
         before = _audited(step, old)
-    ref = _resume(tx, task, step, asking)
-    _store(tx, ref, step, text, by)
+    ref, resumes = task.ref, True
+    if doubt is not None and (why is not None or _is_cancelled_with(tx, task, askers)):
+        resumes = False
+        # A failure on which the function has acted stays, so that a replay takes the same path.
+        if step in steps and (
+            step.outcome is None or step.outcome.row in _repeated_by_requeue(tx, task, asking)
+        ):
+            forget(tx, task.task_id, step.name)
+            _store(tx, ref, step, text, by)
+        irreversible_steps.confirm(tx, task.task_id, doubt)
+    else:
+        ref = _resume(tx, task, step, asking)
+        _store(tx, ref, step, text, by)
+    for asker in askers:
+        undo_answer.after_settled_doubt(tx, asker, has_resumed=resumes)
     after = _audited(step, text)
-    record(tx, by, "set-result", task_id, run_id=ref.run_id, before=before, after=after, on_task=True)
+    record(tx, by, "set-result", task.task_id, run_id=ref.run_id, before=before, after=after, on_task=True)
     return ref
+
+
+def settles_for_family(connection: Connection, task_id: str, step: str) -> bool:
+    """Whether a result for this step answers a question across generations, and so may not resume the task."""
+    owners = undo_question.owners_of(connection, task_id, step)
+    return bool({*owners, *_asking_tasks(connection, task_id, task_id, step)} - {task_id})
+
+
+def _asking_tasks(connection: Connection, named_id: str, owner_id: str, step: str) -> list[str]:
+    """Return the tasks that ask whether a step of the task `owner_id` has happened.
+
+    Besides the owner and its ancestors, this checks the task `named_id`, which may have found the owner by its key.
+    """
+    candidates = dict.fromkeys((*descendants.line_of(connection, owner_id), named_id))
+    return [each for each in candidates if owner_id in undo_question.owners_of(connection, each, step)]
+
+
+def _owner(tx: Transaction, task: Task, step: str, action: str) -> Task:
+    """Lock and return the task that has the step: this task, or the descendant about whose step it asks."""
+    owners = undo_question.owners_of(tx.connection, task.task_id, step)
+    if not owners or task.task_id in owners:
+        return task
+    if len(owners) > 1:
+        why = (
+            f"it asks about this step of {len(owners)} descendants. Name each of them instead, as in "
+            f"`dura set-result PATH {owners[0]}`. The question has their ids."
+        )
+        raise task.refused(action, why)
+    return find_task(tx, owners[0])
+
+
+def _is_cancelled_with(tx: Transaction, task: Task, askers: Sequence[str]) -> bool:
+    """Whether a task must not resume, because an ancestor asks about it, and one of the two was cancelled."""
+    ancestors = [find_task(tx, each) for each in askers if each != task.task_id]
+    return any(task.cancellation or (each.cancellation and task.state == State.FAILED) for each in ancestors)
 
 
 # --- the steps of a task ----------------------------------------------------------------------------------------------
@@ -317,7 +373,7 @@ def _repeated_by_requeue(tx: Transaction, task: Task, asking: Asking | None) -> 
     They still count while the task waits for a worker after another of its steps was given a result.
     """
     run = task.run
-    if asking is not None or task.state == State.FAILED:
+    if asking is not None or task.state in (State.FAILED, State.CANCELLED):
         past = Past.read(tx.connection, task, asking.failed_run if asking else None)
         return {each.row for each in past.last_failures}
     before = tx.execute(

@@ -128,6 +128,22 @@ def record_question(tx: Transaction, steps: Sequence[Begun]) -> None:
     )
 
 
+def asked_about(connection: Connection, task_id: str, step: str) -> str | None:
+    """Return the row of a task's irreversible step, if a person was asked about that step and it is still in doubt."""
+    sql = "SELECT step_name FROM dura_calls WHERE task_id = ? AND doubt = ?"
+    asked = {row for (row,) in connection.execute(sql, (task_id, DoubtStatus.ASKED)).fetchall()}
+    doubts = with_effect(for_ancestors(connection, task_id), Effect.IN_DOUBT) if asked else []
+    return next((each.row for each in doubts if each.step == step and each.row in asked), None)
+
+
+def confirm(tx: Transaction, task_id: str, row: str) -> None:
+    """Record a person's word that the irreversible step with this row has happened, whatever its outcome says."""
+    tx.execute(
+        "UPDATE dura_calls SET effect = ?, doubt = NULL WHERE task_id = ? AND step_name = ?",
+        (Mark.FINISHED, task_id, row),
+    )
+
+
 def dismiss(tx: Transaction, task_id: str, asked: Collection[tuple[str, str]]) -> None:
     """Record the answer that the steps of `Asking.doubts` have not happened, unless they were called since."""
     steps = begun_or_unknown(tx.connection, task_id) if asked else ()

@@ -22,8 +22,8 @@ from dura.store.operators.task_with_run import Seen, find_task
 from dura.store.queries.engine_queries import readable
 from dura.store.scheduling.concurrency_limits import free_shared_slot
 from dura.store.steps.checkpoints import Holder
-from dura.store.steps.failure_reasons import DECIDED
-from dura.store.steps.irreversible_steps import dismiss
+from dura.store.steps.failure_reasons import DECIDED, is_decided
+from dura.store.steps.irreversible_steps import Effect, begun_or_unknown, dismiss, with_effect
 from dura.store.undo import undo_question
 from dura.store.undo.undo_question import AGAIN, FAIL, Asking
 from dura.store.waits.wake_runs import make_pending
@@ -77,6 +77,29 @@ def follow(tx: Transaction, task_id: str, answer: str, by: Actor, allow: Sequenc
     else:
         decided = encode(decode(reason) | {DECIDED: True}, "the failure reason")
         undo_first(tx, task.run, task.state, State.FAILED, decided)
+
+
+def after_settled_doubt(tx: Transaction, task_id: str, *, has_resumed: bool) -> None:
+    """Replace a task's question about a step that an operator has confirmed, without taking a decision for them.
+
+    A task that was cancelled or has failed on purpose goes on to that end, unless another step is in doubt, or
+    the descendant with the step `has_resumed`. Any other task asks what is left to decide.
+    """
+    task, asking = find_task(tx, task_id), undo_question.find(tx.connection, task_id)
+    if asking is None or task.ending is not None:
+        return  # The task is about to look at its steps anyway.
+    if objection := requeue_checks.objection(tx.connection, task, Rewind(is_answer=True)):
+        raise task.refused("answer", objection)
+    (reason,) = tx.execute(
+        "SELECT failure_reason FROM runs WHERE run_id = ?", (asking.failed_run,)
+    ).fetchone()
+    was_to_end = task.cancellation is not None or is_decided(decode(reason))
+    if was_to_end and not (
+        has_resumed or with_effect(begun_or_unknown(tx.connection, task_id), Effect.IN_DOUBT)
+    ):
+        follow(tx, task_id, FAIL, Actor(), allow=())
+    else:
+        undo_question.ask(tx, task.with_run(asking.failed_run).run, task.run.run_id, reason, is_undoing=False)
 
 
 def wait_on(tx: Transaction, holder: Holder, asking: Asking) -> None:

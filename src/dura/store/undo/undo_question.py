@@ -14,6 +14,7 @@ its deadline, and the answer `fail` means that the step did not happen.
 A task also asks if its replay does not reach an undo step. It then keeps its `ending`, so no answer resumes it.
 """
 
+import re
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -45,6 +46,9 @@ _FAILED_RUN: Final = "failed_run"
 _UNDOING: Final = "undoing"
 _DOUBTS: Final = "doubts"
 
+_WARNING: Final = re.compile(r"""^the (irreversible )?step ['"].*?['"] may have had its effect; """)
+"""Matches what `_record_doubts` puts in front of an error's message."""
+
 _MAX_MESSAGE_CHARS: Final = 500
 _MAX_NAMED_STEPS: Final = 5
 
@@ -66,6 +70,7 @@ def ask(tx: Transaction, failed: Run, run_id: str, reason: str, *, is_undoing: b
     `failed` is the previous run, and `reason` (JSON) is why that run has failed. See `Asking` for `is_undoing`.
     """
     event, why = f"{ANSWER}{new_id()}", decode(reason)
+    why["message"] = _WARNING.sub("", why["message"])  # An earlier question's doubt may be settled.
     tx.execute(
         "UPDATE runs SET sleep_cause = ?, wake_event = ? WHERE run_id = ? AND sleep_cause IS NOT NULL",
         (SleepCause.EVENT, event, run_id),
@@ -102,7 +107,7 @@ def ask(tx: Transaction, failed: Run, run_id: str, reason: str, *, is_undoing: b
             f"Has {_listed(doubts, failed.task_id, 'or')} happened? {what} outcome is unknown.\n"
             f'If not, "{FAIL}" runs the undo steps. If so, or to try it again, "{AGAIN}" resumes the task, '
             "even if it was cancelled, "
-            f"and {again}.{_without_repeating(tx, failed.task_id, doubts)}\n"
+            f"and {again}. To go on without repeating it, give it its result with `dura set-result`.\n"
             f"{_may_still_happen(tx, failed.task_id, doubts)}"
             f"{so_far}. The task has stopped{error}."
         )
@@ -147,6 +152,12 @@ def find(connection: Connection, task_id: str) -> Asking | None:
     return Asking(row[0], asked[_FAILED_RUN], bool(asked.get(_UNDOING)), _doubts_in(asked))
 
 
+def owners_of(connection: Connection, task_id: str, step: str) -> list[str]:
+    """Return the ids of the tasks whose step of this name the task's question is about."""
+    asking = find(connection, task_id)
+    return [owner for owner, name in (asking.doubts if asking else ()) if name == step]
+
+
 def withdraw(tx: Transaction, task_id: str) -> None:
     """Delete the task's question."""
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, UNDO_QUESTION))
@@ -162,18 +173,6 @@ def _doubts_in(question: Any) -> list[tuple[str, str]]:
         return [(str(task_id), str(step)) for task_id, step in question[_DOUBTS]]
     except KeyError, TypeError, ValueError:  # It is another question, or damaged.
         return []
-
-
-def _without_repeating(tx: Transaction, task_id: str, doubts: Sequence[Begun]) -> str:
-    """Return the advice to use `dura set-result`, or "" if a step belongs to a descendant that would refuse it."""
-    others = sorted({each.task_id for each in doubts} - {task_id})
-    takes_result = (
-        "SELECT 1 FROM tasks WHERE task_id = ? AND ending IS NULL AND state NOT IN ('cancelled', 'completed')"
-    )
-    if not all(tx.execute(takes_result, (each,)).fetchone() for each in others):
-        return ""
-    then = f' on its own task, and then answer "{AGAIN}"' if others else ""
-    return f" To go on without repeating it, give it its result with `dura set-result`{then}."
 
 
 def _may_still_happen(tx: Transaction, task_id: str, doubts: Sequence[Begun]) -> str:
@@ -199,7 +198,7 @@ def _record_doubts(
     # questions.
     kind = "irreversible step" if doubts[0].is_irreversible else "step"
     warning = f"the {kind} {doubts[0].step!r} may have had its effect; "
-    message = warning + why["message"].removeprefix(warning)
+    message = warning + why["message"]
     reason = encode(why | {"message": message}, "the failure reason")
     tx.execute("UPDATE runs SET failure_reason = ? WHERE run_id = ?", (reason, failed.run_id))
     # A step that was asking on its own behalf asks again if the task resumes.

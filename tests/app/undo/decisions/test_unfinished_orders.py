@@ -182,15 +182,6 @@ def test_a_renamed_step_asks_once_more_too(app, sandbox, order, done, kind):
     assert (done, len(app.engine.open_questions())) == ([], 1)
 
 
-def test_no_result_is_advised_for_a_cancelled_child(app, sandbox, order, below):
-    order("ordinary", below("ordinary", carrier("lost"), 1)).spawn()
-    sandbox.drain()
-    app.engine.cancel_task(app.find(name="level1")[0].task_id, undo=False)
-    sandbox.advance(hours=1)
-    [asked], [child] = app.engine.open_questions(), app.find(name="level1")
-    assert (child.state, "set-result" in asked.question) == ("cancelled", False)
-
-
 # --- work that is left ------------------------------------------------------------------------------------
 
 
