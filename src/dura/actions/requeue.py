@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from typing import Literal
 
@@ -18,7 +19,7 @@ from dura.actions.action import (
 )
 from dura.actions.task_request import PlannedRequest, with_plan
 from dura.base.argument_checks import check_optional_name
-from dura.base.states import State
+from dura.base.states import SleepCause, State
 from dura.base.text.display import number, plural
 from dura.errors import ActionRefused
 from dura.records.action_previews import Fate, Plan
@@ -48,7 +49,7 @@ type Children = Literal["causes", "all", "none"]
         verb="requeue",
         past="Requeued",
         states=frozenset({State.FAILED, State.CANCELLED}),
-        needs="only a task that has failed, was cancelled or waits for you can be requeued",
+        needs="only a task that has failed, was cancelled, waits for you or pauses before a retry can be requeued",
         options=(
             Option(
                 "from_step",
@@ -91,6 +92,8 @@ type Children = Literal["causes", "all", "none"]
             "A task that has run undo steps is different: it starts from scratch under a new id, and repeats "
             "every step. --from-step and --from-scratch also repeat finished steps, and so repeat their "
             "side effects, such as a payment. They also apply to a task that waits for corrected code.\n\n"
+            "A task that pauses before a retry is retried now, even after a RetryAfter, and its attempts are "
+            "renewed. That works for a single ID, and not for several or with --filter.\n\n"
             "Children that made the task fail, or were cancelled with it, are requeued too. The command "
             "prints what will happen to the task and its descendants. If the command is interrupted, repeat "
             "it.\n\n"
@@ -130,13 +133,29 @@ class Requeue(PlannedRequest):
 
     @classmethod
     def why_not(cls, target: Target) -> str | None:
-        return None if target.undo_question else super(Requeue, cls).why_not(target)
+        if target.question and target.question.in_doubt:
+            return f"{target.title} asks whether a step took effect: answer its question instead"
+        applies = target.undo_question or target.sleep_cause == SleepCause.BACKOFF
+        return None if applies else super(Requeue, cls).why_not(target)
 
     @classmethod
     def unfit(cls, target: Target) -> str:
         if target.is_outdated:
             return "whose job was started again (check and requeue separately)"
+        if target.sleep_cause == SleepCause.BACKOFF:
+            return "pausing before a retry"
         return super(Requeue, cls).unfit(target)
+
+    @classmethod
+    def is_likely(cls, target: Target) -> bool:
+        """Whether the task has stopped. One that pauses before a retry usually needs no operator."""
+        return target.sleep_cause != SleepCause.BACKOFF
+
+    @classmethod
+    def remark(cls, target: Target, now: datetime) -> str:  # noqa: ARG003
+        if target.sleep_cause != SleepCause.BACKOFF:
+            return ""
+        return "The task retries now, even if a service has asked it to wait, and its attempts are renewed."
 
     @classmethod
     def is_harmless(cls, target: Target) -> bool:
@@ -146,6 +165,8 @@ class Requeue(PlannedRequest):
     @classmethod
     def ways(cls, plans: Sequence[Plan], *, is_refused: bool) -> Ways:
         """Offer other children, each finished step, and scratch. A task that has begun to undo can keep no step."""
+        if plans and all(plan.task.state == State.SLEEPING for plan in plans):
+            return {}  # A task that pauses before a retry takes no options.
         intact = [plan for plan in plans if plan.task.fate is Fate.RESUMES]
         ways: Ways = {"continue running the undo steps": {}}
         if intact or not plans:

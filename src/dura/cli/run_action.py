@@ -4,6 +4,7 @@ A request carries what the command saw when it looked the task up, so a task tha
 alone.
 """
 
+import re
 import sys
 from argparse import Namespace
 from collections.abc import Callable, Sequence
@@ -25,6 +26,7 @@ from dura.base.states import State
 from dura.base.system.files.std_streams import is_terminal
 from dura.base.text.argument_parser import abandon_result
 from dura.base.text.display import number, plural, printable, short_id
+from dura.base.text.shell_quoting import quoted_path
 from dura.cli.command import CommandFailed, Exit
 from dura.cli.open_and_print import (
     Found,
@@ -144,7 +146,7 @@ def act_on_tasks(
                 refusal = outcome.error
                 if matching and isinstance(refusal, ActionRefused) and refusal.present in action.goal:
                     outcome = Outcome(f"{found.task.name} {part} is already {refusal.present}")
-                results.append(_result(action.name, part, found, outcome))
+                results.append(_result(action.name, part, found, outcome, engine.db_path))
                 _report(results[-1], json=args.json)
                 if outcome.warning and isinstance(action, Acknowledge):
                     # Acknowledged tasks share one warning, which is printed at the end.
@@ -335,9 +337,12 @@ def _seen(found: Found, claims: Claims) -> Target:
     )
 
 
-def _result(name: str, target: str, found: Found, outcome: Outcome) -> _Result:
+def _result(name: str, target: str, found: Found, outcome: Outcome, path: str) -> _Result:
     task, after, ends_at = found.task, outcome.task, outcome.lease_ends_at
     message = outcome.text + outcome.detail
+    if not outcome.done:
+        # The store's operations do not know the path for the commands that they advise.
+        message = re.sub(r"(`dura [\w-]+) PATH ", lambda found: f"{found[1]} {quoted_path(path)} ", message)
     if not outcome.done and task.task_id not in message:
         # The engine names the run, but the user gave a part of the task's id.
         doing = "" if message.startswith("cannot ") else f"cannot {name} "

@@ -84,6 +84,8 @@ def requeue(
     """
     task = store.task(task_id)
     _same(task, by)
+    if (task.latest.state, task.latest.cause, keep, from_step) == ("sleeping", "backoff", True, None):
+        return _retry_now(store, now, task_id, by)
     if task.state not in ("failed", "cancelled") or (
         from_step is not None and from_step not in task.checkpoints
     ):
@@ -105,6 +107,17 @@ def requeue(
         task.max_attempts = max(task.max_attempts, run.attempt)
     how = f", from step {from_step!r}" if from_step is not None else "" if keep else ", from scratch"
     _note(store, now, by, "requeue", task_id, run, before, f"{run.state}{how}")
+    return run
+
+
+def _retry_now(store: Store, now: datetime, task_id: str, by: Operator) -> Run:
+    """A task that pauses before a retry is due now, and the early try costs it no attempt."""
+    task = store.task(task_id)
+    run = task.latest
+    run.state, run.cause, run.available_at = "pending", None, now
+    if task.max_attempts is not None:
+        task.max_attempts += 1
+    _note(store, now, by, "requeue", task_id, run.run_id, "sleeping", "pending")
     return run
 
 

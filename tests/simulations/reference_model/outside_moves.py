@@ -82,7 +82,7 @@ class OutsideMoves(SideBySide):
     @move(
         5,
         data=st.data(),
-        task_id=task_ids("failed", "cancelled"),
+        task_id=task_ids("failed", "cancelled", "sleeping"),
         how=st.sampled_from(("keep", "scratch", "from", "odd")),
     )
     def requeue(self, data: st.DataObject, task_id: str, how: str) -> None:
@@ -95,7 +95,12 @@ class OutsideMoves(SideBySide):
 
     def requeued_by(self, by: Operator, task_id: str, *, keep: bool, from_step: str | None) -> None:
         def model() -> Run:
+            was_pausing = task_id in self.store.tasks and self.store.tasks[task_id].state == "sleeping"
             run = outside.requeue(self.store, self.now, task_id, by, keep=keep, from_step=from_step)
+            if was_pausing:
+                if task_id in self.granted:
+                    self.granted[task_id] += 1
+                return run
             self.due_between[task_id, run.attempt] = (run.available_at, run.available_at)
             self.requeued.add(task_id)
             if task_id in self.granted:

@@ -127,6 +127,11 @@ def plan_requeue(
     # A list of failures shows the run that has failed.
     if seen_run_id not in (None, latest.run.run_id, root.run.run_id):
         return None
+    if requeue_checks.retries_now(root, how):
+        kept = _names(read(partial(Past.read, task=root)).outcomes, FINISHED)
+        return Plan(
+            task=replace(_plan(root, Fate.GOES_ON_UNDOING if root.ending else Fate.RESUMES), kept=kept)
+        )
     if root.parent_id and not (rewind.undoes and root.is_undoing):
         read(partial(refuse_if_undone, task_id=task_id))
     options = _Options(task_id, now, children, any_error)

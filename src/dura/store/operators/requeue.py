@@ -64,7 +64,7 @@ _PICKED: Final = "task_id IN (SELECT value FROM json_each(?))"
 def requeue(tx: Transaction, task_id: str, seen: Seen, by: Actor, rewind: Rewind) -> TaskRef:
     """Give a failed, cancelled or waiting task one more attempt, due now or after its start delay.
 
-    A task whose steps were undone is replaced by a new task instead.
+    A task whose steps were undone is replaced by a new task instead. A task that pauses before a retry keeps its run.
 
     Raises:
         ActionRefused: The requeue does not apply, or needs consent that `rewind` does not give.
@@ -72,6 +72,8 @@ def requeue(tx: Transaction, task_id: str, seen: Seen, by: Actor, rewind: Rewind
     task = find_as_seen(tx, task_id, seen, "requeue")
     if why := requeue_checks.objection(tx.connection, task, rewind):
         raise task.refused("requeue", why)
+    if requeue_checks.retries_now(task, rewind):
+        return _retry_now(tx, task, by)
     has_ended = task.state in TERMINAL
     asking = None if has_ended else undo_question.find(tx.connection, task_id)
     past = Past.read(tx.connection, task, asking.failed_run if asking else None)
@@ -196,6 +198,27 @@ def record_late_return(
         is_held_up = ancestor != task_id and "descendant" in _reason_of(tx, ancestor)
         if is_held_up and not stop_descendants.with_abandoned_calls(tx.connection, ancestor):
             requeue(tx, ancestor, Seen(), Actor(), Rewind())
+
+
+def _retry_now(tx: Transaction, task: Task, by: Actor) -> TaskRef:
+    """End a task's pause before a retry, and renew its attempts, so that an early try cannot be its last one."""
+    task_id, run = task.task_id, task.run
+    if by.bulk is not None:
+        # The pause may be a `RetryAfter`, which many tasks must not override at once.
+        why = f"it pauses before a retry, so it is only requeued by itself: `dura requeue PATH {task_id}`"
+        raise task.refused("requeue", why)
+    step_attempts.make_due(tx, task_id)
+    tx.execute("UPDATE dura_calls SET failures = 0 WHERE task_id = ?", (task_id,))
+    # The attempts of the task's function are counted from the last final run on.
+    tx.execute(
+        "UPDATE runs SET is_final = 1 WHERE task_id = ? AND attempt = ? AND +state = 'failed'",
+        (task_id, run.attempt - 1),
+    )
+    tx.execute("UPDATE tasks SET max_attempts = max_attempts + 1 WHERE task_id = ?", (task_id,))
+    record(
+        tx, by, "requeue", task_id, run_id=run.run_id, before=task.state, after=State.PENDING, on_task=True
+    )
+    return _wake(tx, task)
 
 
 def _replace(tx: Transaction, past: Past, ending: Ending, rewind: Rewind) -> TaskRef:

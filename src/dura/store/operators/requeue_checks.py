@@ -8,7 +8,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from fnmatch import fnmatchcase
 from typing import Final
 
-from dura.base.states import State
+from dura.base.states import WAKEABLE, State
 from dura.base.text.shell_quoting import option_with_name
 from dura.db.connection import Connection
 from dura.errors import ActionRefused
@@ -20,9 +20,12 @@ from dura.store.queries.engine_queries import readable
 from dura.store.steps import step_attempts
 from dura.store.steps.failure_reasons import fatal_in, handled_in
 from dura.store.undo import undo_question
+from dura.store.waits.question_json import doubted_call
 lazy from dura.records.action_previews import Plan
 
 _MAX_NAMED_STEPS: Final = 8
+
+_IN_DOUBT: Final = "it asks whether a step took effect. `dura answer PATH {}` shows what each answer does"
 
 _PARENT: Final = """
     SELECT p.task_id, t.parent_step, p.state, p.last_attempt_run
@@ -49,6 +52,11 @@ def objection(connection: Connection, task: Task, rewind: Rewind) -> str | None:
             "To repeat that step anyway, requeue with --from-scratch (`keep_checkpoints=False` in Python)"
         )
     return None
+
+
+def retries_now(task: Task, rewind: Rewind) -> bool:
+    """Whether a requeue only ends the task's pause before a retry, and renews its attempts."""
+    return task.pauses_before_retry and rewind == Rewind(allow=rewind.allow)
 
 
 def steps_at_risk(past: Past, rewind: Rewind, undo_steps: Sequence[str] | None = None) -> tuple[str, ...]:
@@ -188,12 +196,12 @@ def _objection_to_waking(connection: Connection, task: Task, rewind: Rewind) -> 
         "SELECT unfit FROM runs WHERE run_id = ?", (task.run.run_id,)
     ).fetchone() or (None,)
     asking = undo_question.find(connection, task.task_id)
+    if retries_now(task, rewind):
+        return None
     if state == State.COMPLETED or not (asking or unfit):
-        return (
-            f"it is {state}, and only tasks that have failed, were cancelled or wait for you can be requeued"
-        )
+        return _not_stopped(connection, task)
     if ending is not None and not (asking and asking.is_undoing):
-        return "it is about to run its undo steps"
+        return f"it is about to run its undo steps. `dura why PATH {task.task_id}` says what it waits for"
     if ending is not None and not rewind.undoes:
         return _objection_to_resuming(connection, task, rewind)
     if ending is not None and rewind.goes_back:
@@ -202,20 +210,37 @@ def _objection_to_waking(connection: Connection, task: Task, rewind: Rewind) -> 
         )
     if state == State.RUNNING:
         return "a worker is looking at it. Try again in a moment"
-    if asking is None:
+    if asking is None and not rewind.goes_back:
         return (
-            None
-            if rewind.goes_back
-            else (
-                "it waits for corrected code. Deploy that, or repeat the call that no longer fits with --from-step"
-            )
+            f"it waits for corrected code. Deploy that and run `dura wake PATH {task.task_id}`, or repeat the "
+            f"call that no longer fits with `dura requeue PATH {task.task_id} --from-step STEP`"
         )
-    if asking.doubts and not rewind.is_answer:
-        return (
-            "it asks whether a step took effect. Use `dura answer` without an answer to read "
-            "what each answer does"
-        )
+    if asking is not None and asking.doubts and not rewind.is_answer:
+        return _IN_DOUBT.format(task.task_id)
     return None
+
+
+def _not_stopped(connection: Connection, task: Task) -> str:
+    """Return why a task that has not stopped cannot be requeued, with the command that applies to it."""
+    task_id = task.task_id
+    questions = connection.execute(
+        "SELECT question FROM waits WHERE task_id = ? AND question IS NOT NULL", (task_id,)
+    )
+    if any(doubted_call(question) for (question,) in questions.fetchall()):
+        return _IN_DOUBT.format(task_id)
+    if task.pauses_before_retry:
+        return (
+            f"it pauses before a retry, so it takes no options. `dura requeue PATH {task_id}` retries it now"
+        )
+    advice = f"`dura why PATH {task_id}` says what it is doing"
+    if task.state == State.COMPLETED:
+        advice = f"`dura rerun PATH {task_id}` starts a copy"
+    elif task.sleep_cause in WAKEABLE:
+        advice = f"`dura wake PATH {task_id}` runs it now"
+    return (
+        f"it is {task.state}, and only tasks that have failed, were cancelled, wait for you or pause before a "
+        f"retry can be requeued. {advice}"
+    )
 
 
 def _has_called(connection: Connection, task: Task) -> bool:

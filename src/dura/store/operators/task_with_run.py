@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from dura.base.reserved_names import ENDED
-from dura.base.states import OutcomeKind, State
+from dura.base.states import OutcomeKind, SleepCause, State
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import ActionRefused, TaskNotFound
@@ -102,6 +102,11 @@ class Task(NamedTuple):
     def can_be_requeued(self) -> bool:
         """Whether the task has failed or was cancelled, and no other task has replaced it."""
         return self.state in (State.FAILED, State.CANCELLED) and not self.replaced_by
+
+    @property
+    def pauses_before_retry(self) -> bool:
+        """Whether the task sleeps until the next attempt of its function, or of one of its steps."""
+        return self.state == State.SLEEPING and self.sleep_cause == SleepCause.BACKOFF
 
     @property
     def family_cancellation(self) -> str:

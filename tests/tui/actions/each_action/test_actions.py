@@ -245,7 +245,7 @@ async def test_an_action_that_does_not_fit_is_not_begun(
         await go_to(pilot, "4", shop.completed)
         for key, words in (
             ("x", "only a running task has a lease"),
-            ("R", "only a task that has failed, was cancelled or waits for you"),
+            ("R", "only a task that has failed, was cancelled, waits for you"),
             ("c", "only a task that has not ended can be cancelled"),
             ("w", "only a sleeping task can be woken"),
         ):
