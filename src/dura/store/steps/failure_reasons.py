@@ -182,19 +182,28 @@ def is_on_purpose(exception: Any) -> bool:
     return is_give_up(exception) or any(each in steps_under(exception, "classes") for each in _TOO_LATE)
 
 
-def is_give_up(exception: Any) -> bool:
-    """Whether a stored exception is a `GiveUp`, wraps a step's or child's `GiveUp`, or groups only such errors.
+def is_give_up(exception: Any, *, is_decision: bool = False) -> bool:
+    """Whether a stored exception is a `GiveUp` or was in `give_up_on`, or only wraps or groups such errors.
 
-    It is False if dura itself failed the task, for example for a deadlock or for killing its workers.
+    It is False if dura itself failed the task, for example for a deadlock, a timeout or for killing its workers.
+    Only the outermost exception records whether it is on purpose, and `is_decision` passes that on.
     """
-    if _fact(exception, ON_PURPOSE) is False:
+    if (on_purpose := _fact(exception, ON_PURPOSE)) is False:
         return False
+    is_decision = is_decision or on_purpose is True
     classes, members = steps_under(exception, "classes"), _fact(exception, "members")
     if isinstance(members, list):
-        return bool(members) and all(map(is_give_up, members))
+        # One deliberate member makes a group deliberate, which says nothing about members of other classes.
+        are_alike = len({steps_under(each, "classes") for each in members}) == 1
+        return bool(members) and all(
+            is_give_up(each, is_decision=is_decision and are_alike) for each in members
+        )
     if any(each in classes for each in _PASSED_ON):
-        return is_give_up(_fact(exception, "cause"))
-    return _GIVE_UP in classes and not any(map(_POISON_RUN.fullmatch, classes))
+        return is_give_up(_fact(exception, "cause"), is_decision=is_decision)
+    if _GIVE_UP in classes:
+        return not any(map(_POISON_RUN.fullmatch, classes))
+    # An error that is not one of dura's can only be on purpose through `give_up_on`.
+    return is_decision and bool(classes) and not any(each.startswith("dura.errors:") for each in classes)
 
 
 def without_exception[Text: (str, str | None)](reason: Text, *, inside: str | None = None) -> Text:
