@@ -28,11 +28,13 @@ def warnings(app, kind):
 
 @pytest.fixture
 def follow(app, capsys):
-    """Runs the last command of some advice, with further words."""
+    """Runs the last command of some advice, with further words, and returns its output."""
 
     def run(advice, *words):
         name, _, *rest = shlex.split(re.findall("`dura ([^`]+)`", advice)[-1])
-        assert run_command(capsys, name, app.engine.db_path, *rest, *words).code == 0
+        done = run_command(capsys, name, app.engine.db_path, *rest, *words)
+        assert done.code == 0
+        return done.out
 
     return run
 
@@ -81,7 +83,8 @@ def test_a_refund_that_has_waited_a_minute_warns_and_names_the_descendant(app, s
     [warning], [child] = warnings(app, "stuck"), app.find(name="receipt")
     assert (done, warning.label) == ([], "order")
     assert f"descendant receipt {child.task_id[-8:]}" in warning.sentence
-    follow(warning.advice)
+    assert "its descendant receipt" in follow(warning.advice)
+    app.engine.cancel_task(child.task_id)
     sandbox.drain()
     assert (done, warnings(app, "stuck")) == (["refund"], [])
 

@@ -63,8 +63,8 @@ def unsettled_holdups(tx: ReadTransaction) -> list[Holdup]:
 
 def unsettled_problem(holdup: Holdup, store: str, now: datetime) -> Problem:
     """Return the warning for one of the `unsettled_holdups`. It describes the task that has waited longest."""
-    end, path = holdup.end, quoted_path(store)
-    task = f"{path} {short_id(end.task_id)}"
+    end = holdup.end
+    task = f"{quoted_path(store)} {short_id(end.task_id)}"
     if is_doubt := end.cause is Cause.QUESTION:
         sentence = f"asks whether step {end.subject!r} took effect"
         advice = f"check with the step's service, and answer the question that `dura answer {task}` shows"
@@ -73,10 +73,8 @@ def unsettled_problem(holdup: Holdup, store: str, now: datetime) -> Problem:
         sentence = (
             f"has waited {ago(end.since, now)} with its undo steps for its descendant {end.note} {descendant}"
         )
-        advice = (
-            f"`dura why {task}` says what holds the descendant up; if its work is not needed, "
-            f"`dura cancel {path} {descendant}` lets the undo steps go ahead"
-        )
+        # No advice to cancel the descendant, since it may be about to settle an irreversible step.
+        advice = f"the undo steps run once that descendant has ended; `dura why {task}` says what holds it up"
     return Problem(
         kind=Kind.QUESTIONS if is_doubt else Kind.STUCK,
         severity=Severity.WARNING,
