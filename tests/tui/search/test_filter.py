@@ -28,7 +28,7 @@ WORDS = {
 @pytest.mark.parametrize(
     ("line", "start", "candidates"),
     [
-        ("n", 0, ("name:",)),
+        ("n", 0, ("name:", "needs:")),
         ("x a", 2, ("age>", "attempts>", "audit:", "acknowledged:")),
         ("-q", 0, ("-queue:",)),
         ("name:imp", 5, ("import_a", "import_b", "reimport")),

@@ -108,7 +108,7 @@ def stray_workers(connection: Connection, task_id: str, step: str, now: str) -> 
 
     Each worker id maps to whether its pool has stopped or stopped sending heartbeats.
     """
-    workers = set()
+    workers: set[str | None] = set()
     for owner in undo_question.owners_of(connection, task_id, step) or [task_id]:
         sql = "SELECT abandoned_by FROM dura_calls WHERE task_id = ? AND abandoned > 0"
         workers.update(worker for (worker,) in connection.execute(sql, (owner,)).fetchall())
