@@ -30,6 +30,7 @@ from dura.records import (
     AwaitedEvent,
     Cause,
     CheckpointRow,
+    CountRow,
     EventRow,
     FailureGroup,
     FailureKey,
@@ -218,6 +219,8 @@ def any_of(kind: type) -> st.SearchStrategy[Any]:
     made = st.builds(kind, **strategies)
     if kind is Reason:
         return st.builds(with_its_facts, made, any_of(RateWait), any_of(get_args(hints["debounce"])[0]))
+    if kind is CountRow:  # The replaced tasks are some of the counted ones.
+        return made.map(lambda row: replace(row, replaced=min(row.replaced, row.count)))
     if kind is Holdup:
         return made.map(ended_by_a_rate)
     if kind is History:
