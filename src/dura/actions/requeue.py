@@ -143,7 +143,7 @@ class Requeue(PlannedRequest):
         if target.is_outdated:
             return "whose job was started again (check and requeue separately)"
         if target.sleep_cause == SleepCause.BACKOFF:
-            return "pausing before a retry"
+            return State.SLEEPING  # It is only requeued by itself.
         return super(Requeue, cls).unfit(target)
 
     @classmethod

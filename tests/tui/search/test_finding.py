@@ -207,7 +207,7 @@ async def test_tab_completes_fields_and_values_that_the_store_knows(
     async with running(path, clock) as pilot:
         await pilot.press("4", "slash")
         await says(pilot, "tab name:")
-        await pilot.press("n", "tab")
+        await pilot.press(*"na", "tab")
         await says(pilot, "charge_order  import_catalog")
         await pilot.press(*"i", "tab")
         line = monitor(pilot).focused
