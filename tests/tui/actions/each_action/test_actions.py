@@ -312,3 +312,16 @@ async def test_the_palette_runs_the_same_actions(
         await pilot.press("y")
         await says(pilot, "✓ woke sync_crm")
     assert run_of(path, shop.backed_off)["state"] == "pending"
+
+
+async def test_a_task_that_pauses_before_a_retry_is_requeued(
+    path: Address, shop: Shop, clock: ManualClock
+) -> None:
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.backed_off)
+        await pilot.press("R")
+        await says(pilot, "The task retries now", "repeats no finished step", "y requeue")
+        assert "other ways" not in text(pilot)
+        await pilot.press("y")
+        await says(pilot, "✓ requeued sync_crm")
+    assert run_of(path, shop.backed_off)["state"] == "pending"
