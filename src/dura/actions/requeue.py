@@ -49,7 +49,7 @@ type Children = Literal["causes", "all", "none"]
         verb="requeue",
         past="Requeued",
         states=frozenset({State.FAILED, State.CANCELLED}),
-        needs="only a task that has failed, was cancelled, waits for you or pauses before a retry can be requeued",
+        needs="only a task that has failed, was cancelled, waits for you or for a retry can be requeued",
         options=(
             Option(
                 "from_step",

@@ -1,4 +1,4 @@
-"""SQL for whether a task needs an operator, which the list of problems and the filter `needs:repair` share."""
+"""SQL for whether a task needs an operator, which the problems and the filter `needs:repair` share."""
 
 from typing import Final
 
@@ -33,7 +33,8 @@ ASKS_ABOUT_DOUBT: Final = """
 
 NEEDS_REPAIR: Final = with_fragments(f"""
     CASE WHEN t.state = 'failed' THEN {UNACKNOWLEDGED} AND t.replaced_by IS NULL AND (
-        SELECT 1 FROM tasks p WHERE p.task_id = t.parent_id AND ({PARENT_ACKNOWLEDGED} OR ({HANDLED}))) IS NULL
+        SELECT 1 FROM tasks p WHERE p.task_id = t.parent_id
+        AND ({PARENT_ACKNOWLEDGED} OR ({HANDLED}))) IS NULL
     WHEN t.terminal_at IS NULL THEN COALESCE(
         (SELECT 1 FROM runs x WHERE x.run_id = t.last_attempt_run AND x.sleep_cause = 'deferred'
          AND x.unfit IS NOT NULL),
@@ -41,4 +42,4 @@ NEEDS_REPAIR: Final = with_fragments(f"""
          AND (+w.step_name = '{UNDO_QUESTION}' OR {ASKS_ABOUT_DOUBT}) LIMIT 1)) IS NOT NULL
     END
 """)  # noqa: S608 - constants
-"""Whether the task `t` is an open failure, or waits for corrected code, a decision or word of a step in doubt."""
+"""Whether the task `t` is an open failure, waits for corrected code or a decision, or has a step in doubt."""

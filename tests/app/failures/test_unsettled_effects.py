@@ -1,4 +1,4 @@
-"""Steps in doubt and held-up undo steps are warnings, and `needs:repair` lists what an operator must repair."""
+"""Steps in doubt and held-up undo steps are warnings, and `needs:repair` lists what needs an operator."""
 
 import json
 import re

@@ -1,7 +1,7 @@
-"""Finds the sleeping tasks whose wait leaves an effect unsettled: steps in doubt, and undo steps that are held up.
+"""Finds the waits that leave an effect unsettled: steps in doubt, and undo steps that are held up.
 
-Both look like ordinary waits, for an answer and for another task. But nobody knows whether the payout has left, and
-the customer does not get the refund, so both are warnings.
+Both look like ordinary waits, for an answer and for another task. But nobody knows whether the payout has
+left, and the customer does not get the refund, so both are warnings.
 """
 
 from collections.abc import Sequence
@@ -39,12 +39,13 @@ _HELD_UP_UNDO: Final = f"""
     FROM (SELECT task_id, event_name, kind, subject, asked_at FROM {_WAITS} LIMIT ?) w
     CROSS JOIN tasks t ON t.task_id = w.task_id CROSS JOIN runs r ON r.run_id = t.last_attempt_run
     CROSS JOIN tasks d ON d.task_id = w.subject
-    WHERE w.kind = '{WaitKind.FAMILY}' AND r.wake_event = w.event_name AND COALESCE(w.asked_at, r.started_at) <= ?
+    WHERE w.kind = '{WaitKind.FAMILY}' AND r.wake_event = w.event_name
+      AND COALESCE(w.asked_at, r.started_at) <= ?
 """  # noqa: S608 - constants
 
 
 def unsettled_holdups(tx: ReadTransaction) -> list[Holdup]:
-    """Return one `Holdup` per task name for the steps in doubt, and one for the undo steps that are held up."""
+    """Return one `Holdup` per task name for the steps in doubt, and one for the held-up undo steps."""
     answers, ends = (ANSWER, ANSWER + LAST_CHARACTER), (ENDED, ENDED + LAST_CHARACTER)
     # `find_candidates` already reports if there are too many waits for tasks.
     tx.truncated |= tx.count_up_to(_MAX_SEARCHED_WAITS + 1, _WAITS, answers) > _MAX_SEARCHED_WAITS
@@ -62,7 +63,7 @@ def unsettled_holdups(tx: ReadTransaction) -> list[Holdup]:
 
 
 def unsettled_problem(holdup: Holdup, store: str, now: datetime) -> Problem:
-    """Return the warning for one of the `unsettled_holdups`. It describes the task that has waited longest."""
+    """Return the warning for one of the `unsettled_holdups`, about the task that has waited longest."""
     end = holdup.end
     task = f"{quoted_path(store)} {short_id(end.task_id)}"
     if is_doubt := end.cause is Cause.QUESTION:

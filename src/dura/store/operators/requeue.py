@@ -64,7 +64,8 @@ _PICKED: Final = "task_id IN (SELECT value FROM json_each(?))"
 def requeue(tx: Transaction, task_id: str, seen: Seen, by: Actor, rewind: Rewind) -> TaskRef:
     """Give a failed, cancelled or waiting task one more attempt, due now or after its start delay.
 
-    A task whose steps were undone is replaced by a new task instead. A task that pauses before a retry keeps its run.
+    A task whose steps were undone is replaced by a new task instead. A task that pauses before a retry
+    keeps its run.
 
     Raises:
         ActionRefused: The requeue does not apply, or needs consent that `rewind` does not give.
@@ -201,7 +202,7 @@ def record_late_return(
 
 
 def _retry_now(tx: Transaction, task: Task, by: Actor) -> TaskRef:
-    """End a task's pause before a retry, and renew its attempts, so that an early try cannot be its last one."""
+    """End a task's pause before a retry, and renew its attempts, so that the early try is not its last."""
     task_id, run = task.task_id, task.run
     if by.bulk is not None:
         # The pause may be a `RetryAfter`, which many tasks must not override at once.

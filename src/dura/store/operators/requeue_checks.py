@@ -212,8 +212,8 @@ def _objection_to_waking(connection: Connection, task: Task, rewind: Rewind) -> 
         return "a worker is looking at it. Try again in a moment"
     if asking is None and not rewind.goes_back:
         return (
-            f"it waits for corrected code. Deploy that and run `dura wake PATH {task.task_id}`, or repeat the "
-            f"call that no longer fits with `dura requeue PATH {task.task_id} --from-step STEP`"
+            f"it waits for corrected code. Deploy that and run `dura wake PATH {task.task_id}`, or "
+            f"repeat the call that no longer fits with `dura requeue PATH {task.task_id} --from-step STEP`"
         )
     if asking is not None and asking.doubts and not rewind.is_answer:
         return _IN_DOUBT.format(task.task_id)
@@ -238,8 +238,8 @@ def _not_stopped(connection: Connection, task: Task) -> str:
     elif task.sleep_cause in WAKEABLE:
         advice = f"`dura wake PATH {task_id}` runs it now"
     return (
-        f"it is {task.state}, and only tasks that have failed, were cancelled, wait for you or pause before a "
-        f"retry can be requeued. {advice}"
+        f"it is {task.state}, and only tasks that have failed, were cancelled, wait for you or pause "
+        f"before a retry can be requeued. {advice}"
     )
 
 

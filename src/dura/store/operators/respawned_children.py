@@ -1,7 +1,7 @@
-"""Finds the finished work of descendants that new tasks will do again, once their ancestor repeats its spawns.
+"""Finds the finished work of descendants that new tasks do again if their ancestor repeats its spawns.
 
-To the ancestor, a `ctx.map` is one finished step. But repeating it repeats every step of every child, under new
-idempotency keys, so a plan must count those steps too.
+To the ancestor, a `ctx.map` is one finished step. But repeating it repeats every step of every child,
+under new idempotency keys, so a plan must count those steps too.
 """
 
 import re
@@ -63,7 +63,7 @@ def _not_found_again(connection: Connection, parent_id: str, *, keeps_id: bool) 
 
 
 def _plan(past: Past) -> TaskPlan:
-    """List a task's finished steps, without its undo steps. A completed task without a context is one step."""
+    """List a task's finished steps, without its undo steps. A completed plain job is one step."""
     task, ending = past.task, past.task.read_ending()
     undo_steps = ending.undo_steps if ending else ()
     steps = tuple(each.step for each in past.outcomes if each.kind is None and each.step not in undo_steps)

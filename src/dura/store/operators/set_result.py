@@ -9,7 +9,7 @@ task alone. A task that is waiting for an operator to choose between resuming an
 failed task, and the result replaces the operator's answer.
 
 A task may also ask about the irreversible step of a descendant. A result for that step, given to either task,
-settles the question. It does so even if the descendant cannot resume, and then only records that the step happened.
+settles the question. If the descendant cannot resume, the result only records that the step has happened.
 """
 
 import json
@@ -170,7 +170,7 @@ def set_result(
 
 
 def settles_for_family(connection: Connection, task_id: str, step: str) -> bool:
-    """Whether a result for this step answers a question across generations, and so may not resume the task."""
+    """Whether a result for this step concerns a relative's question, and so may not resume the task."""
     owners = undo_question.owners_of(connection, task_id, step)
     return bool({*owners, *_asking_tasks(connection, task_id, task_id, step)} - {task_id})
 
@@ -178,7 +178,7 @@ def settles_for_family(connection: Connection, task_id: str, step: str) -> bool:
 def _asking_tasks(connection: Connection, named_id: str, owner_id: str, step: str) -> list[str]:
     """Return the tasks that ask whether a step of the task `owner_id` has happened.
 
-    Besides the owner and its ancestors, this checks the task `named_id`, which may have found the owner by its key.
+    Besides the owner and its ancestors, this checks `named_id`, which may have found the owner by its key.
     """
     candidates = dict.fromkeys((*descendants.line_of(connection, owner_id), named_id))
     return [each for each in candidates if owner_id in undo_question.owners_of(connection, each, step)]

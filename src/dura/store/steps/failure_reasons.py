@@ -185,7 +185,7 @@ def is_on_purpose(exception: Any) -> bool:
 def is_give_up(exception: Any, *, is_decision: bool = False) -> bool:
     """Whether a stored exception is a `GiveUp` or was in `give_up_on`, or only wraps or groups such errors.
 
-    It is False if dura itself failed the task, for example for a deadlock, a timeout or for killing its workers.
+    It is False if dura itself failed the task, as for a deadlock, a timeout or for killing its workers.
     Only the outermost exception records whether it is on purpose, and `is_decision` passes that on.
     """
     if (on_purpose := _fact(exception, ON_PURPOSE)) is False:

@@ -129,7 +129,7 @@ def record_question(tx: Transaction, steps: Sequence[Begun]) -> None:
 
 
 def asked_about(connection: Connection, task_id: str, step: str) -> str | None:
-    """Return the row of a task's irreversible step, if a person was asked about that step and it is still in doubt."""
+    """Return the row of an irreversible step, if a person was asked about it and it is still in doubt."""
     sql = "SELECT step_name FROM dura_calls WHERE task_id = ? AND doubt = ?"
     asked = {row for (row,) in connection.execute(sql, (task_id, DoubtStatus.ASKED)).fetchall()}
     doubts = with_effect(for_ancestors(connection, task_id), Effect.IN_DOUBT) if asked else []
@@ -137,7 +137,7 @@ def asked_about(connection: Connection, task_id: str, step: str) -> str | None:
 
 
 def confirm(tx: Transaction, task_id: str, row: str) -> None:
-    """Record a person's word that the irreversible step with this row has happened, whatever its outcome says."""
+    """Record a person's word that the irreversible step in this row has happened, whatever its outcome."""
     tx.execute(
         "UPDATE dura_calls SET effect = ?, doubt = NULL WHERE task_id = ? AND step_name = ?",
         (Mark.FINISHED, task_id, row),

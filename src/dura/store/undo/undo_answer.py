@@ -80,10 +80,10 @@ def follow(tx: Transaction, task_id: str, answer: str, by: Actor, allow: Sequenc
 
 
 def after_settled_doubt(tx: Transaction, task_id: str, *, has_resumed: bool) -> None:
-    """Replace a task's question about a step that an operator has confirmed, without taking a decision for them.
+    """Replace a task's question about a step that an operator has confirmed, without deciding anything.
 
-    A task that was cancelled or has failed on purpose goes on to that end, unless another step is in doubt, or
-    the descendant with the step `has_resumed`. Any other task asks what is left to decide.
+    A task that was cancelled or has failed on purpose goes on to that end, unless another step is in doubt,
+    or the descendant with the step `has_resumed`. Any other task asks what is left to decide.
     """
     task, asking = find_task(tx, task_id), undo_question.find(tx.connection, task_id)
     if asking is None or task.ending is not None:
