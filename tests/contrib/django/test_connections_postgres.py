@@ -13,7 +13,7 @@ HERE = Path(__file__).parent
 
 
 def run(*arguments: str | Path) -> None:
-    paths = os.pathsep.join(filter(None, [str(HERE.parent), os.environ.get("PYTHONPATH")]))
+    paths = os.pathsep.join(filter(None, [str(HERE.parents[1]), os.environ.get("PYTHONPATH")]))
     done = subprocess.run(
         [sys.executable, "-B", *arguments],
         env=os.environ | {"PYTHONPATH": paths},

@@ -32,11 +32,11 @@ HAS_2_6 = hasattr(dura, "raise_if_cancelled")
 HAS_2_7 = hasattr(getattr(dura, "FullTaskInfo", None), "failed_too_late")
 """Whether it has those of dura 2.7."""
 
-HAS_2_11 = Handle.__parameters__[0].__covariant__
-"""Whether it is dura 2.11 or later. That release has no new call, but it has made `Handle` covariant."""
-
 HAS_2_12 = "from_step" in signature(getattr(DurableEngine, "rerun_task", DurableEngine)).parameters
 """Whether it has the calls of dura 2.12."""
+
+HAS_2_11 = HAS_2_12 or Handle.__parameters__[0].__covariant__
+"""Whether it is dura 2.11 or later. That release has no new call, but it declares `Handle` as covariant."""
 
 HAS_2_13 = hasattr(DurableEngine, "reschedule_task")
 """Whether it has the calls of dura 2.13."""

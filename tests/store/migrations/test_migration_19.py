@@ -401,7 +401,7 @@ def test_a_scheduled_task_gets_the_name_of_its_schedule(
     with upgraded(path) as engine:
         added = engine.database.read(lambda each: schedules.added_page(each, "", "", 10))
     assert rows(path, f"SELECT schedule FROM tasks WHERE task_id = '{task_id}'") == [(name,)]
-    assert (None, "wait") in [(each.timing.missed, each.timing.overlap) for _, each in added if each]
+    assert ("once", "wait") in [(each.timing.missed, each.timing.overlap) for _, each in added if each]
 
 
 def test_the_copy_of_a_dry_run_has_the_calls_that_an_upgrade_gives(

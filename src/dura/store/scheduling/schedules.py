@@ -605,9 +605,8 @@ def _decoded(name: str, added: int, text: str) -> Schedule | None:
         row = json.loads(text)
         params = encode(row["task"]["params"], "the params")
         held, overlap = row.get("held"), row.get("overlap", "wait")
-        missed: Missed = (
-            "once" if row["missed"] is None else row["missed"]
-        )  # dura 3 stored its default as null.
+        # dura 3 stored its default as null.
+        missed: Missed = "once" if row["missed"] is None else row["missed"]
         return Schedule(
             name=name,
             app=row["app"],

@@ -101,7 +101,7 @@ def test_an_interrupted_read_frees_its_connection(
 def test_a_claim_is_made_if_no_thread_can_start(
     engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(uninterruptible_commit, "start_clean_up", bool)
+    monkeypatch.setattr(uninterruptible_commit, "start_clean_up", lambda *_: None)
     monkeypatch.setattr(uninterruptible_commit, "_START_SECONDS", 0)
     engine.spawn_task(name="job", params=0)
     assert engine.claim_task(worker_id="w") is not None
