@@ -16,7 +16,7 @@ by in the next attempt, and may itself be called before the replay has come to t
 """
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -342,19 +342,23 @@ class NewSteps:
         raise self._run.leave_to_others(Unfit(f"{why} {advice}"))
 
 
-def _calling_stacks(main: asyncio.Task[Any] | None) -> Iterator[list[FrameType]]:
-    """Yield the stacks that have led to the current call, each with its innermost frame first.
+def _calling_stacks(main: asyncio.Task[Any] | None) -> list[list[FrameType]]:
+    """Return the stacks that have led to the current call, each with its innermost frame first.
 
     `main` runs the task's function, if that is async. The stack of a further asyncio task does not show who has
     started it. So the stacks of the asyncio tasks that await it count too, and so does that of `main`.
+
+    The frames of this function and its caller are left out. They hold the stacks, and such a cycle would keep
+    the task's variables alive.
     """
-    graphs, current = [], None
+    stacks, graphs, current = [], [], None
     if main is not None:
         with suppress(RuntimeError):  # The call was made on a thread.
             current = asyncio.current_task()
-        graphs = [asyncio.capture_call_graph(each) for each in {main, current or main}]
+        graphs = [asyncio.capture_call_graph(each, depth=3) for each in {main, current or main}]
     for graph in filter(None, graphs):  # The loop also visits the graphs that it appends.
-        yield [each.frame for each in graph.call_stack]
+        stacks.append([each.frame for each in graph.call_stack])
         graphs += graph.awaited_by
     if current is None:
-        yield [frame for frame, _ in walk_stack(sys._getframe(1))]  # noqa: SLF001
+        stacks.append([frame for frame, _ in walk_stack(sys._getframe(2))])  # noqa: SLF001
+    return stacks
