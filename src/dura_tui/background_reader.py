@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import count
 from time import monotonic, thread_time
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from textual.message import Message
 
@@ -35,7 +35,9 @@ from dura_tui.first_read import FirstLook, Source
 from dura_tui.settings.alerts import Alarms
 from dura_tui.settings.config import Settings
 from dura_tui.terminal.open_transaction_count import STORE_USES
-lazy from dura_tui.actions.bulk import Tally
+
+if TYPE_CHECKING:  # A dataclass reads its annotations, which would resolve a lazy import.
+    from dura_tui.actions.bulk import Tally
 
 
 class FromStore(Message):

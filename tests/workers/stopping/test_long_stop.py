@@ -105,8 +105,9 @@ def test_a_thread_that_a_job_has_left_gets_only_the_short_grace_period(stopping,
 
 
 @pytest.fixture
-def supervised():
+def supervised(monkeypatch):
     """A supervisor with a grace period of ten seconds, its working process, and that process's end of the pipe."""
+    monkeypatch.setattr("dura.workers.processes.supervisor._EXIT_SECONDS", 5)
     supervisor, (ours, theirs) = Supervisor(None, [b""], SignalCounter(), 10, None), Pipe()
     [child] = supervisor._children
     child.connection, child.process, child.ready_at = ours, object(), 0

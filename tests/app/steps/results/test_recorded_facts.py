@@ -174,7 +174,7 @@ def version(done, *parts):
             elif part == "pause":
                 yield ctx.sleep("pause", 60)
             elif part.startswith("if "):
-                if (yield ctx.step(part, done.append, part)):
+                if (yield ctx.step(Step(part, new=True), done.append, part)):
                     return
             else:
                 yield ctx.step(part, done.append, part)
