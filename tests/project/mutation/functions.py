@@ -38,7 +38,7 @@ SUBJECTS = {
         ),
         *(f"dura.cli.{name}" for name in ("run_action", "open_and_print")),
         "dura.cli.commands.task_actions _run _matching set_result",
-        "dura.cli.cleanup_by_filter remove_matching _check_filter _matching _cutoffs _asks _confirm",
+        "dura.cli.cleanup_by_filter remove_matching _check_filter _matching _cutoffs _asks",
         "dura.filters.parser",
         "dura.actions.action why_not unfit",
         "dura_tui.actions.registry",
