@@ -8,7 +8,7 @@ import threading
 from collections.abc import Iterable, Iterator
 from importlib import import_module
 from pathlib import Path
-from pkgutil import iter_modules
+from pkgutil import walk_packages
 from typing import Final
 
 from textual import events
@@ -29,7 +29,7 @@ VIEWS: Final = (*(each.key for each in VIEW_SPECS), "detail")
 _ROUNDS: Final = 3
 """Confirmations that may follow each other: a form, what it would do, and the number of tasks."""
 
-for module in iter_modules(dialogs.__path__, "dura_tui.dialogs."):
+for module in walk_packages(dialogs.__path__, "dura_tui.dialogs."):
     # The monitor loads a dialog when it is first opened; what dialogs there are must not hang on what was opened before.
     import_module(module.name)
 
