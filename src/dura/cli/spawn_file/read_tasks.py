@@ -183,9 +183,8 @@ def _without_other_fields(rows: list[_Row], form: str | None, assigned: Collecti
                 known = {name for name in params if field_form(whole, name) is not False}
                 for name in params.keys() - known:
                     beside.setdefault(name, set(assigned)).update(known)
-    if skipped := sorted(
-        name for name in beside if not may_be_misspelled(whole, [name], beside[name], "field")
-    ):
+    doubts = {name: may_be_misspelled(whole, [name], given, "field") for name, given in beside.items()}
+    if skipped := sorted(name for name, doubt in doubts.items() if not doubt):
         note(
             printable(
                 f"note: these fields are not parameters, and are skipped: {', '.join(_first_few(skipped))}"
@@ -197,8 +196,8 @@ def _without_other_fields(rows: list[_Row], form: str | None, assigned: Collecti
         # A row without any parameter may be a total or a note, so it is left as it is, to be refused.
         if not isinstance(params, dict) or params.keys() <= beside.keys():
             return params
-        for name in filter(beside.__contains__, params):
-            if doubt := may_be_misspelled(whole, [name], beside[name], "field"):
+        for name in params:
+            if doubt := doubts.get(name):
                 raise InvalidValue(doubt)
         return {name: value for name, value in params.items() if name not in beside}
 
