@@ -240,9 +240,8 @@ def plain_codec(advice: str) -> Codec:
             _check_plain(value)
         except WrongTypeError as problem:
             kind = type(problem.value)
-            if (kind is frozendict and problem.wanted != _KEY) or type(native(problem.value)) in JSON - {
-                kind
-            }:
+            stands_for_dict = kind is frozendict and problem.wanted != _KEY
+            if stands_for_dict or type(native(problem.value)) in JSON - {kind}:
                 return convert(natives(value))
             problem.advice = "" if isinstance(problem.value, float) else advice
             raise
