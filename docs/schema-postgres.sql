@@ -1,4 +1,4 @@
--- The tables and indexes of a store of format 20. This file is only for reading: dura creates its stores itself.
+-- The tables and indexes of a store of format 21. This file is only for reading: dura creates its stores itself.
 -- `make schema` generates it from the scripts in src/dura/db/postgres, which also have everything else.
 
 CREATE TABLE checkpoints (
@@ -22,7 +22,6 @@ CREATE TABLE checkpoints (
     patched_by text COLLATE "C",
     classes text COLLATE "C",
     unchecked bigint,
-    awaited bigint,
     series text COLLATE "C",
     number bigint,
     handling text COLLATE "C",
@@ -521,6 +520,7 @@ CREATE TABLE tasks (
     replaced_by text COLLATE "C",
     requeued_for text COLLATE "C",
     notice_of text COLLATE "C",
+    replaced_at text COLLATE "C",
     PRIMARY KEY (task_id),
     UNIQUE (rowid),
     CHECK (is_valid(tasks.*))
@@ -554,15 +554,12 @@ CREATE TABLE waits (
     payload_form text COLLATE "C",
     line_queue text COLLATE "C",
     line_priority bigint,
-    blocking_claim bigint,
-    resuming bigint,
     kind text COLLATE "C" NOT NULL DEFAULT 'event',
     subject text COLLATE "C" NOT NULL DEFAULT '',
     answer_form text COLLATE "C",
     PRIMARY KEY (run_id, step_name),
     UNIQUE (rowid)
 );
-CREATE INDEX waits_blocking ON waits (task_id) WHERE blocking_claim IS NOT NULL;
 CREATE INDEX waits_event_name ON waits (event_name, rowid);
 CREATE INDEX waits_for_places ON waits (event_name, line_queue, line_priority DESC, rowid) WHERE line_queue IS NOT NULL;
 CREATE INDEX waits_line ON waits (event_name, priority DESC, rowid) WHERE priority IS NOT NULL;

@@ -34,7 +34,6 @@ from dura.engine import DurableEngine
 from dura.errors import InvalidValue, NotStorable, TaskFailed
 from dura.store.claims.claim import current
 from dura.testing.draining_wait import DrainingEndings, LiveFailures
-from dura.testing.nesting import Nesting
 from dura.values.codecs.codec import ANY, Codec
 from dura.values.payloads import as_json
 lazy from dura.db.shared_transactions.greenlet_wait import on_aiosqlite
@@ -60,7 +59,6 @@ class TemporaryStores(SandboxProvider):
         drain_unasked: Drains the sandbox in immediate mode, and returns the number of runs.
         failures: The exceptions of the sandbox's failed attempts.
         stack: An exit stack that is closed when the sandbox ends.
-        nesting: Runs tasks inside the waits of tasks without a context.
     """
 
     def __init__(
@@ -71,9 +69,7 @@ class TemporaryStores(SandboxProvider):
         drain_unasked: Callable[[], int],
         failures: LiveFailures,
         stack: ExitStack,
-        nesting: Nesting,
     ) -> None:
-        self._nesting = nesting
         self._sandbox, self.opened = sandbox, opened
         self._open_store, self._drain_unasked = open_store, drain_unasked
         self._failures, self._stack = failures, stack
@@ -123,14 +119,6 @@ class TemporaryStores(SandboxProvider):
         sandbox = self._sandbox
         ended: Future[None] = await sandbox._off_loop(call) if sandbox._needs_this_loop() else call()  # noqa: SLF001
         return ended
-
-    def run_another(self, claim: Any) -> bool:
-        """Run one due task while the task of `claim` waits on this thread. Return False if there is none."""
-        return self._nesting.run_another(claim)
-
-    async def arun_another(self, claim: Any) -> bool:
-        """The form of `run_another` for an async task."""
-        return await self._nesting.arun_another(claim)
 
     def skips_pauses(self) -> bool:
         """Whether failed attempts are retried without their backoff, as they are in immediate mode.

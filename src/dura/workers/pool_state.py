@@ -2,7 +2,7 @@
 
 import decimal
 import threading
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 lazy import asyncio
@@ -29,8 +29,7 @@ from dura.errors import (
 from dura.health import Heartbeat
 from dura.parsing.durations import DEFAULT_LEASE_SECONDS
 from dura.records import ClaimedTask
-from dura.store.claims.claim import Claim, Lender, Pool
-from dura.store.claims.claim_runs import ClaimRequest
+from dura.store.claims.claim import Claim, Pool
 from dura.workers.capacity import GilBackoff, HookOutage, Slots
 from dura.workers.leases import Leases
 from dura.workers.processes.supervisor_protocol import Supervision
@@ -57,7 +56,6 @@ class PoolWorker(Protocol):
 
     worker_id: str
     task: ClaimedTask | None
-    has_place: bool
     has_unseen_commit: bool
     is_held_back: bool
 
@@ -89,29 +87,6 @@ class AsyncRunner(Protocol):
 
     def blocker(self) -> object | None:
         """Return a value that stays equal while one call blocks the event loop, or None if the loop runs."""
-
-
-class Places(Lender, Protocol):
-    """What a worker needs of its pool's `Lending`."""
-
-    @property
-    def waiting(self) -> Collection[Claim]:
-        """The claims that have lent their places."""
-
-    def replace_worker(self, worker: Any) -> None:
-        """Pass on the place of a worker whose thread hangs."""
-
-    def needs_place_of(self, worker: Any) -> bool:
-        """Whether a task whose wait is over could use this worker's place."""
-
-    def hand_over(self, worker: Any) -> None:
-        """Give the worker's place to such a task, if there is one."""
-
-    def changes_claims(self) -> bool:
-        """Whether the next claim has to go through `narrowed`."""
-
-    def narrowed(self, request: ClaimRequest, names: frozenset[str]) -> ClaimRequest:
-        """Return the request with awaited runs first, and without the held-back tasks."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -180,8 +155,8 @@ class PoolState:
         """The pool's workers that are inside `Worker.work`."""
         self.pids: Sequence[int] = ()
         """The ids of the processes that run the pool's workers. It is empty while one of them starts."""
-        self.lender: Places | None = None
-        """Passes the places of workers to other threads. The pool sets it before it creates its workers."""
+        self.replace_worker: Callable[[Any], None] | None = None
+        """Starts a new thread in the place of a worker whose thread hangs. The pool sets it."""
         self.async_runs: AsyncRunner | None = None
         """Executes async handlers, in a pool that has a `concurrency`."""
         self.shut_out: StoreError | None = None

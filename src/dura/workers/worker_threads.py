@@ -52,7 +52,6 @@ from dura.workers.background.pool_heartbeat import STOP_SECONDS, Registration
 from dura.workers.background.progress_and_log_buffer import start_storing, stop_storing, write_journals
 from dura.workers.background.slow_task_report import Activity
 from dura.workers.leases import end_leases_of_dead_pools
-from dura.workers.lending import Lending
 from dura.workers.pool_state import PoolState
 from dura.workers.processes.exit_despite_threads import abandon_threads
 from dura.workers.processes.log_setup import stop_logger
@@ -73,8 +72,6 @@ _MAX_NAMED_RUNS: Final = 10
 
 _DRAIN_CHECK_SECONDS: Final = 0.05
 
-_INTERRUPT_SECONDS: Final = 1.5
-"""Seconds that tasks get to leave their functions when the end of the grace period has interrupted their waits."""
 
 _HURRIED_GIVE_BACK_SECONDS: Final = 0.3
 """Seconds to wait for a locked store when returning runs to the queue after a second signal."""
@@ -114,9 +111,7 @@ class WorkerThreads:
         """The monotonic time at which the grace period ends, once the pool drains."""
         self._threads: dict[Worker, threading.Thread] = {}
         """Other threads read this dict, so it is replaced and never changed."""
-        self._lending = pool_state.lender = Lending(
-            pool_state, lambda worker: self._start(worker.successor())
-        )
+        pool_state.replace_worker = lambda worker: self._start(worker.successor())
 
     def run(self, priorities: Sequence[int | None], signals: SignalCounter, lock: PoolLock) -> None:
         """Run a worker with each highest priority on a thread, until the pool is told to stop. Then drain them.
@@ -156,7 +151,6 @@ class WorkerThreads:
             self._leave_behind(earlier, time.monotonic(), _HURRIED_GIVE_BACK_SECONDS)
             raise
         finally:
-            self._lending.close()
             database.work_signals.remove(pool_state.signal)
             if async_runs is not None:
                 async_runs.close()
@@ -180,7 +174,6 @@ class WorkerThreads:
 
         def end() -> None:
             ended.set()
-            self._lending.close()
             if self._is_busy():
                 pool_state.stop_event.set()
             with suppress(ValueError):
@@ -326,11 +319,8 @@ class WorkerThreads:
         try:
             registration.start()
             self.watch(lambda: ended.is_set() or pool_state.stop_event.is_set())
-            deadline = time.monotonic() + self._grace
             with database.reconnecting_until(ended.is_set):
                 while not ended.wait(_STOP_CHECK_SECONDS):
-                    if time.monotonic() >= deadline:
-                        self._lending.close()
                     self._jobs.run_due()
         finally:
             self._jobs.close()
@@ -354,8 +344,6 @@ class WorkerThreads:
             if tasks:
                 self._grace_ends_at = max(self._grace_ends_at, min(now + self._grace, limit))
             end = self._grace_ends_at if own is None else max(self._grace_ends_at, own.overtime_until)
-            if now >= end and self._lending.close():
-                self._grace_ends_at = end = now + _INTERRUPT_SECONDS
             if signals.poll_count() > 1:
                 _log_unfinished("received a second stop signal", tasks)
                 raise SystemExit(128 + signals.latest)

@@ -30,7 +30,7 @@ from dura.monitor.lists.store.workers import (
     pool_words,
     presence_of,
 )
-from dura.monitor.lists.tasks.describe_wait import awaits_cell, failed_attempt
+from dura.monitor.lists.tasks.describe_wait import failed_attempt
 from dura.monitor.lists.tasks.events_and_approvals import (
     APPROVALS,
     EVENTS,
@@ -506,8 +506,6 @@ class WorkersView(ListView[WorkerRow | Lease | LostRun]):
         if isinstance(record, LostRun):
             return f"{label(record)}  lost by {who_lost(record.loss)}"
         if isinstance(record, Lease):
-            if record.awaited_task is not None:
-                return f"{label(record)}  {plain(awaits_cell(record.awaited_task))}"
             step = plain(in_progress(record.in_progress, snapshot.taken_at))
             return f"{label(record)}{step and f'  in {step}'}"
         if (run := record.stale) and run.stack:

@@ -17,7 +17,6 @@ from dura.app.client.wait_for_result import read_end
 from dura.app.definitions.hooks import AroundSpawn
 from dura.app.definitions.task_definition import Application, Definition, Reference, Spawner
 from dura.app.execution import spawn_calls
-from dura.app.execution.blocking import Blocking
 from dura.app.execution.call_checks import (
     allow_call,
     begin_call,
@@ -205,25 +204,38 @@ def _child[H: Reference](kind: type[H], run: Execution, task: Spawner, requested
 # --- results --------------------------------------------------------------------------------------------------
 
 
-def waiting_run(definition: Definition) -> Execution | None:
+def waiting_run(definition: Definition, seconds: float | None) -> Execution | None:
     """Return the run of the calling code, if it must wait for such a task as a call that the store records.
 
     That holds for a task of the same application and, between steps, for any task in the same store.
+
+    Raises:
+        Stop: The run has no context, and has failed because it would wait.
     """
-    run = run_in_context()
-    if run is None or (not run.definition.takes_context and os.getpid() != run.pid):
-        return None  # A forked process has no worker to lend.
-    if definition.app is run.definition.app or (run.executing() is None and definition.is_in(run.engine)):
+    if (run := run_in_context()) is None:
+        return None
+    is_own = definition.app is run.definition.app
+    if not (is_own or (run.executing() is None and definition.is_in(run.engine))):
+        return None
+    # A task that has lost its context in a deploy is still replayed for its undo steps.
+    if run.definition.takes_context or run.replay.ending is not None:
         return run
-    return None
+    if seconds == 0 or os.getpid() != run.pid:
+        return None  # The call only reads, or is made in a forked process, which cannot end the run.
+    raise run.fail_for_good(
+        InvalidRunState(
+            f"task {run.definition.name} has no `ctx`, so it cannot wait for the result of {definition.name}: "
+            "after any interruption, it would start from the top and repeat its work. Add a `ctx` parameter, "
+            "move every effect into a `ctx.step`, and keep `spawn` and `result` between the steps. To read the "
+            "result of a task that has already ended, pass `timeout=0`."
+        )
+    )
 
 
 def result(run: Execution, handle: Reference, seconds: float | None) -> Any:
     """Implement `Handle.result`."""
     if run.loop is not None:
         raise InvalidRunState("in an async task, wait with `await handle.aresult()`")
-    if (blocking := _blocking_of(run)) is not None:
-        return read_in(run, handle, *blocking.result(handle._step, handle.task_id, seconds), seconds)
     name, target = awaited(run, handle)
     begin_call(run, name, "result", again=True)
     return read_in(run, handle, name, wait_for(run, run.wanted(name, target, seconds)), seconds)
@@ -231,9 +243,6 @@ def result(run: Execution, handle: Reference, seconds: float | None) -> Any:
 
 async def aresult(run: Execution, handle: Reference, seconds: float | None) -> Any:
     """Implement `Handle.aresult`."""
-    if (blocking := _blocking_of(run)) is not None:
-        name, stored = await blocking.aresult(handle._step, handle.task_id, seconds, run_off_loop.awaited)
-        return read_in(run, handle, name, stored, seconds)
     if run.loop is None:  # The task is not async, but runs its own event loop.
         return result(run, handle, seconds)
     name, target = awaited(run, handle)
@@ -276,16 +285,6 @@ def read_in(
         decoded(run, stored.value, name)  # This ends the run if the stored JSON is damaged.
         raise
     return value
-
-
-def _blocking_of(run: Execution) -> Blocking | None:
-    """Return what carries out the waits of a task without a context, or None if the run is replayed.
-
-    A task that has lost its context in a deploy is still replayed for its undo steps.
-    """
-    if run.definition.takes_context or run.replay.ending is not None or run.policy is not None:
-        return None
-    return Blocking.of(run)
 
 
 # --- cancellations and messages -------------------------------------------------------------------------------

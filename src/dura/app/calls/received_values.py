@@ -106,14 +106,18 @@ def read_answer(run: Execution, asking: Wait, kind: Any, payload: Any, classes: 
     already continued with this answer, `Unfit` is raised instead. `is_new` is true if no run has accepted the answer.
     """
     assert asking.question is not None
+    # The history has the question if the answer came while the task was not asleep at it.
+    asked = run.replay.history.questions.get(asking.step)
     has_changed = "content" in payload and payload["content"] != checksum_of_content(asking.question)
+    if asked is not None and not is_same_question(asked, asking.question):
+        has_changed |= "content" not in payload or payload["form"] != checksum(form_of(kind))
     if has_changed and run.replay.ending is None and not run.replay.has_step_after(asking.step):
-        ask_again(run, asking, has_changed=True)
+        noted = asked_again(asking.question, "the question has changed since it was shown", "dropped")
+        ask_again(run, replace(asking, question=noted), has_changed=True)
         raise run.pause()
     try:
         answer = _read(load_named, kind, payload["answer"], classes, is_new=is_new)
     except Unfit as error:
-        asked = run.replay.history.questions.get(asking.step)
         # The checksum also differs if the stored form lacks the names of its choices.
         has_same_form = payload.get("form") == checksum(form_of(kind)) or (
             asked is not None and is_same_question(asked, asking.question)

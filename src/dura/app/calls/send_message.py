@@ -15,7 +15,7 @@ from dura.engine import DurableEngine
 from dura.errors import ActionRefused, TaskNotFound
 from dura.store.waits.messages import NewMessage
 from dura.values.codecs.builder import codec_of
-from dura.values.payloads import as_payload, encode_payload
+from dura.values.payloads import as_payload, encode_payload, without_list_marks
 lazy from dura.app.execution.execution import Execution, Write
 lazy from dura.app.execution.spawn_calls import deferring, handled_error, note_send, send_at_once
 lazy from dura.app.replay.spawn_matching import Call
@@ -149,7 +149,7 @@ def _call(series: str, new: NewMessage, sending: Sending) -> Call:
     return Call(
         series=series,
         stem=series,
-        params=f"[{json.dumps(new.topic)}, {new.value}, {new.classes or 'null'}]",
+        params=f"[{json.dumps(new.topic)}, {new.value}, {without_list_marks(new.classes) or 'null'}]",
         reread=_Reread(sending.kind),
         in_handler=handled_error() is not None,
         by_position=sending.by_position,

@@ -59,14 +59,6 @@ class SandboxProvider(Provider):
         """Invoke `call`, which runs due tasks, without blocking an event loop that those tasks need."""
 
     @abstractmethod
-    def run_another(self, claim: Any) -> bool:
-        """Run one due task while the task of `claim` waits on this thread. Return False if there is none."""
-
-    @abstractmethod
-    async def arun_another(self, claim: Any) -> bool:
-        """The form of `run_another` for an async task."""
-
-    @abstractmethod
     def skips_pauses(self) -> bool:
         """Return whether failed attempts are retried at once, without their backoff."""
 

@@ -202,6 +202,8 @@ class Survey:
             if position.had_context and any(map(position.is_step, position.history.outcomes)):
                 return [Observation(FindingKind.RENAMED, line=_first_line(definition), case="no context")]
             return []
+        if position.history.step_spawns and not position.had_context:
+            return [Observation(FindingKind.RENAMED, line=_first_line(definition), case="new context")]
         if position.state in TERMINAL and position.ending and Ending.read(position.ending).is_undone:
             return []  # Requeueing an undone task spawns a new task, so this history is never replayed.
 

@@ -13,7 +13,6 @@ from itertools import count, takewhile
 from time import monotonic, sleep
 from typing import Any, Final, NamedTuple
 
-from dura.app.execution.blocking import Blocking
 from dura.app.execution.call_checks import decoded, fail_at_damage, reread_value
 from dura.app.execution.execution import Execution
 from dura.app.execution.failures.describe_failure import reason_of, with_type
@@ -438,12 +437,7 @@ class Preconditions:
             admit_task(self._run, self._demand)
 
     def _begin_again(self) -> None:
-        """Prepare to call a function without a context again, which repeats all of its work.
-
-        This withdraws the waits of the earlier call, and the stream items that it has published.
-        """
-        if self._run.replay.waits():
-            Blocking.of(self._run).forget_interrupted()
+        """Withdraw the stream items of an earlier call of a function without a context, which repeats its work."""
         if self._run.outbox is not None:
             self._run.guarded(self._run.outbox.withdraw, BETWEEN_STEPS)
 

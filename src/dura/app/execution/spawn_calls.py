@@ -364,11 +364,11 @@ def _match_effect(run: Execution, spawn: Spawn, write: Write | None) -> bool:
     if effects.scope or suffix or not (skips or key):
         spawn.kind = OutcomeKind.STEP_SPAWN
     # A deploy may have added the key, or renamed the task.
-    unkeyed = (spawn.scope + new.task_name, spawn.was) if skips or not key else ()
+    unkeyed = (spawn.scope + new.task_name, spawn.was)
     names = dict.fromkeys([*(f"{effects.scope}{each}{suffix}" for each in unkeyed if each)])
     if new.new_if_ended:
         names[spawn.series] = None
-    for name in names if new.debounce_key is None else ():
+    for name in names if skips and new.debounce_key is None else ():
         if _reuse(run, _earlier_in(run, effects, name), spawn, write):
             return True
     is_numbered = key is None or new.new_if_ended
@@ -397,13 +397,13 @@ def _earlier_in(run: Execution, effects: Effects, name: str) -> EarlierSpawns:
         # The worker's process does not see what its forks store.
         if name in stored or os.getpid() != run.claim.pid:
             records = run.read(partial(child_tasks.spawns_in_series, task_id=run.task_id, series=name))
-        effects.earlier.setdefault(name, EarlierSpawns(records, effects.attempt, skips=effects.skips))
+        effects.earlier.setdefault(name, EarlierSpawns(records, effects.attempt))
         stored.setdefault(name, [])
     return effects.earlier[name]
 
 
 def _reuse(run: Execution, earlier: EarlierSpawns, spawn: Spawn, write: Write | None) -> bool:
-    for steps in earlier.reusable.equal_to(spawn.params, spawn.reread) if earlier.has_reusable else ():
+    for steps in earlier.all.equal_to(spawn.params, spawn.reread) if earlier.children else ():
         start = earlier.used.get(id(steps), 0)
         take = partial(
             child_tasks.take_record,

@@ -25,6 +25,7 @@ from dura.store.scheduling import rate_limits
 from dura.store.scheduling.concurrency_limits import is_slot_wanted
 from dura.store.scheduling.rate_limits import Demand, Turn
 from dura.store.steps import checkpoint_rows, once_steps, step_attempts, task_history
+from dura.store.steps.discrepancies import record_dropped_answer
 from dura.store.undo import cancel
 from dura.store.waits import messages, waits
 from dura.store.waits.waits import Look, Wait, has_happened, may_stay
@@ -123,6 +124,8 @@ def ask_again(run: Execution, asking: Wait, *, has_changed: bool = False) -> Non
         waits.lock_awaited(tx, [asking])
         checkpoint_rows.forget(tx, run.held(tx), asking.step)
         waits.resolve_waits_or_park(tx, [asking], parks=False)
+        if has_changed:
+            record_dropped_answer(tx, run.task_id, run.claim.task.name, asking.step)
 
     if run.dry is not None:
         run.dry.ask_again(asking.step, has_changed=has_changed)

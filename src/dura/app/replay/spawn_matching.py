@@ -344,15 +344,13 @@ class Spawns:
 class EarlierSpawns:
     """The spawns of one series that earlier attempts have stored."""
 
-    def __init__(self, records: Sequence[Effect], attempt: str, *, skips: bool) -> None:
+    def __init__(self, records: Sequence[Effect], attempt: str) -> None:
         self.numbers = count(max((each.number for each in records), default=0) + 1)
         self.children = {each.step: each.child_id for each in records}
         others = [each for each in records if each.made_in != attempt]
         self.all = ByParams([(each.params, each.step) for each in others])
-        self.reusable = ByParams([(each.params, each.step) for each in others if skips or each.is_awaited])
-        self.has_reusable = any(skips or each.is_awaited for each in others)
         self.used: dict[int, int] = {}
-        """How many spawns of each group of `reusable` this attempt has got, by the id of the group."""
+        """How many spawns of each group of `all` this attempt has got, by the id of the group."""
 
 
 @dataclass(slots=True, eq=False)

@@ -146,6 +146,7 @@ ADDED_COLUMN: Final = {
     18: ("tasks", "first_claim"),
     19: ("tasks", "former_key"),
     20: ("checkpoints", "in_step"),
+    21: ("tasks", "replaced_at"),
 }
 """Maps each schema version to a table and column that it added.
 

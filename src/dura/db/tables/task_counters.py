@@ -31,10 +31,10 @@ REPLACED: Final = "replaced"
 
 # In a RETURNING clause, SQLite 3.40 takes `IS NOT NULL` for true. So this compares the id with an empty text.
 IS_REPLACED: Final = (
-    "({0}.state = 'failed' AND COALESCE({0}.replaced_by, '') != '' "
+    "({0}.state = 'failed' AND COALESCE({0}.replaced_by, {0}.replaced_at, '') != '' "
     "AND COALESCE({0}.acknowledged_run = {0}.last_attempt_run, FALSE))"
 )
-"""SQL for whether the task with the alias `{0}` has failed, but a requeue has replaced it.
+"""SQL for whether the task with the alias `{0}` has failed, but a requeue of it or of an ancestor has replaced it.
 
 The requeue acknowledges the failure. If undo steps are left, it does not, and the task remains a failure until an
 operator acknowledges it.

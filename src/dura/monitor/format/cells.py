@@ -88,7 +88,7 @@ def state(name: str) -> Cell:
 
 def task_state(task: TaskRow) -> Cell:
     """A task's state. A task that waits to be tried again is `retrying`, and one that a requeue replaced says so."""
-    if task.replaced_by:
+    if task.replaced_by or task.activity.is_replaced:
         return cell("⊘ replaced", FAINT)
     if task.sleep_cause == SleepCause.BACKOFF and task.activity.wait_kind != WaitKind.RATE:
         return cell(f"{CAUSE_GLYPHS[SleepCause.BACKOFF]} retrying", STYLES[State.SLEEPING])

@@ -139,7 +139,7 @@ MANY_RETRIES: Final = 10
 _RECORDING_LAG_SECONDS: Final = 150.0
 """The age, in seconds, that the recorded statistics behind a symptom may have."""
 
-_FOR_WORKERS: Final = (Cause.READY, Cause.WORKERS_BUSY, Cause.QUEUE_LIMIT, Cause.HELD_BACK)
+_FOR_WORKERS: Final = (Cause.READY, Cause.WORKERS_BUSY, Cause.QUEUE_LIMIT)
 
 _SLOWER_ADVICE: Final = (
     "open the task's history in `dura-tui` to see when it became slower, and check what changed then"
@@ -361,8 +361,6 @@ def _backlog(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
         )
         facts |= {"key": f"key {chain[0].subject}", "task_id": chain[-1].task_id}
         advice, facts["actions"] = explain.advice(chain[-1]) or advice, explain.actions(chain[-1])
-    elif chain and chain[0].cause is Cause.HELD_BACK:
-        advice = explain.advice(chain[0])
     elif chain and chain[0].cause is Cause.QUEUE_LIMIT:
         waits_for, advice = (
             f"for a free slot in queue {printable(chain[0].queue)}",

@@ -9,7 +9,7 @@ or if a task that was read waits for them.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -108,8 +108,7 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
             if name in lines and reasons[-1].cause not in TROUBLE:
                 holdup = replace(holdup, growing=_has_grown(tx, reasons))
             groups[key] = _merged(groups[key], holdup) if key in groups else holdup
-    sleepers = [*_too_late(tx), *_not_reading(tx, live), *_held_back(live, due)]
-    sleepers += unsettled_holdups(tx)
+    sleepers = [*_too_late(tx), *_not_reading(tx, live), *unsettled_holdups(tx)]
     tx.truncated |= live.is_partial or not set(Surroundings._fields).isdisjoint(tx.truncated_parts)
     return (*(_with_ids(tx, each) for each in groups.values() if each.tasks or each.waiting), *sleepers)
 
@@ -211,8 +210,6 @@ def _is_counted_elsewhere(reasons: Sequence[Reason]) -> bool:
 def _group_of(reasons: Sequence[Reason], *, is_line: bool) -> object:
     """Return the key by which a chain of reasons is grouped into a `Holdup`, or None if it is not reported."""
     first, end = reasons[0], reasons[-1]
-    if end.cause is Cause.HELD_BACK:
-        return None  # `_held_back` reports these tasks.
     is_long = first.cause is Cause.RUNNING and bool(first.note)
     if end.cause not in TROUBLE and not is_long:
         return (
@@ -281,15 +278,6 @@ def _has_grown(tx: ReadTransaction, reasons: Sequence[Reason]) -> bool:
     )
     joined, started = map(moment_of, row or (None, None))
     return joined is not None and started is not None and joined > started
-
-
-def _held_back(live: LiveTasks, due: Mapping[str, int]) -> list[Holdup]:
-    """Return one `Holdup` per name that a pool holds back, with the number of due tasks that no pool will start."""
-    tasks = Counter[str]()
-    for key, count in due.items():
-        if (reason := live.nodes[key].waits[0].reason).cause is Cause.HELD_BACK:
-            tasks[reason.name] += count
-    return [_holdup((each,), tasks[each.name], capped=False) for each in live.ready.held_back()]
 
 
 def _too_late(tx: ReadTransaction) -> list[Holdup]:
@@ -375,7 +363,7 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             yield unsettled_problem(holdup, snapshot.file.path, now)
         elif end in _WEIGHTS or first is end is Cause.RUNNING:
             yield _of_running(holdup, snapshot, now)
-        elif first in (Cause.HELD_BACK, Cause.RATE, Cause.MESSAGE):
+        elif first in (Cause.RATE, Cause.MESSAGE):
             yield _of_sleeping(holdup)
         elif end is not Cause.SERVING_FAILED and first is not Cause.KEY:
             yield from _backlog(holdup, snapshot, now)
@@ -576,19 +564,11 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
 
 
 def _of_sleeping(holdup: Holdup) -> Problem:
-    """Return the problem of tasks that a pool holds back, that a rate limit makes late, or that do not read."""
+    """Return the problem of tasks that a rate limit makes late, or that do not read."""
     end, tasks = holdup.end, holdup.tasks
     warning = partial(
         _problem, holdup, severity=Severity.WARNING, view="sleeping", tasks=tasks, actions=(), subject=""
     )
-    if end.cause is Cause.HELD_BACK:
-        sentence = (
-            f"is held back{f', with {number(tasks)} due' if tasks else ''}: "
-            f"{number(end.count or 0)} tasks without a "
-            f"`ctx` wait for other tasks in worker {printable(worker_process(end.subject))}"
-        )
-        severity = Severity.WARNING if tasks else Severity.NOTICE
-        return warning(end.name, sentence, severity=severity, weight=550, view="leases", subject=end.name)
     if end.rate is not None:
         sentence = (
             f"will miss {'its' if tasks == 1 else 'their'} deadline, "

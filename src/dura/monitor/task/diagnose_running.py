@@ -1,6 +1,6 @@
 """Judges one task that has a worker or needs one: whether it hangs or has lost its worker, or why none takes it."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -17,8 +17,6 @@ from dura.records import Cause, CountRow, DeferredTasks, Lease, PoolRow, QueueRo
 from dura.records.monitor.list_rows import strangers
 from dura.records.monitor.pools import (
     BLOCKED_SECONDS,
-    MAX_WAITING_ASYNC_TASKS,
-    MAX_WAITING_THREADS,
     last_to_end,
     lost_lately,
     taking_tasks,
@@ -35,7 +33,6 @@ MAX_HOLDERS: Final = 10
 
 _MOVES: Final = (Cause.RUNNING, Cause.READY)
 _CAN_COME: Final = (
-    Cause.HELD_BACK,
     Cause.RATE,
     Cause.DEBOUNCE,
     Cause.TIMER,
@@ -179,11 +176,6 @@ class RunningTasks:
                     replace(blocked, cause=Cause.BLOCKED_LOOP, note="code that belongs to no running task")
                 )
             return Wait(replace(blocked, cause=Cause.LOOP), [pool.blocked.task_id or ""])
-        if (awaited := lease.awaited_task) is not None:
-            reason = replace(reason, subject=awaited.task_id, since=None, step=None, stack=())
-            if awaited.has_ended:
-                return Wait(replace(reason, cause=Cause.READY))
-            return Wait(replace(reason, cause=Cause.TASK, blocks=True), [awaited.task_id])
         return Wait(self._judged(lease, reason))
 
     def is_blocked(self, pool: PoolRow) -> bool:
@@ -324,17 +316,11 @@ class ReadyTasks:
             if each.last_seen and self._tx.age(each.last_seen) < LONG_WAIT_SECONDS
         }
         self._deferred = grouped(around.deferred, lambda each: each.name)
-        lending = [lease for lease, _ in held if lease.awaited_task is not None]
-        self._lending = grouped(lending, lambda lease: lease.worker_id)
-        """The leases of the tasks that wait for other tasks, by worker. They occupy no worker and no slot."""
-        self._lent_slots = Counter(lease.queue for lease in lending)
-        self._awaited = {lease.awaited_task.task_id for lease in lending if lease.awaited_task}
         self._by_worker: defaultdict[str, list[Reason]] = defaultdict(list)
         self._by_queue: defaultdict[str, list[Reason]] = defaultdict(list)
         for lease, wait in held:
-            if lease.awaited_task is None:
-                self._by_worker[lease.worker_id].append(wait.reason)
-                self._by_queue[lease.queue].append(wait.reason)
+            self._by_worker[lease.worker_id].append(wait.reason)
+            self._by_queue[lease.queue].append(wait.reason)
         reasons = {lease.task_id: wait.reason for lease, wait in held}
         for worker in around.workers:
             if worker.stale and worker.stale.task_id in reasons:
@@ -385,15 +371,8 @@ class ReadyTasks:
         if (queue, name) not in self._known:
             self._known[queue, name] = self._wait(queue, name)
         wait = self._known[queue, name]
-        if wait.reason.cause is Cause.HELD_BACK and task_id in self._awaited:
-            wait = Wait(replace(wait.reason, cause=Cause.READY, subject="", count=None))
         since = wait.reason.since if wait.reason.cause is Cause.PAUSED else since
         return Wait(replace(wait.reason, task_id=task_id, since=since), wait.others)
-
-    def held_back(self) -> list[Reason]:
-        """Return a reason for each task name of which a pool starts no more tasks, because too many are waiting."""
-        found = {each.name: each for pool in self._living for each in self._held_back_by(pool).values()}
-        return [found[name] for name in sorted(found)]
 
     def with_takeover(self, wait: Wait) -> Wait:
         """Change a dead worker's `LEASE_EXPIRED` to `WORKER_DIED` if the other workers are merely busy.
@@ -423,8 +402,7 @@ class ReadyTasks:
             return Wait(replace(reason, cause=Cause.PAUSED, subject=row.paused_by or "", since=row.paused_at))
         if (unserved := self.unserved(queue, name)) is not None:
             return Wait(unserved)
-        executing = row.running - self._lent_slots[queue]
-        if row.concurrency is not None and executing >= row.concurrency:
+        if row.concurrency is not None and row.running >= row.concurrency:
             return _behind(
                 replace(reason, cause=Cause.QUEUE_LIMIT, count=row.concurrency), self._by_queue[queue]
             )
@@ -434,10 +412,6 @@ class ReadyTasks:
         if failing and not (pools or self._strangers):
             process, error = f"{failing[-1].host}:{failing[-1].pid}", failing[-1].serving_error or ""
             return Wait(replace(reason, cause=Cause.SERVING_FAILED, subject=process, note=error))
-        bounds = [self._held_back_by(pool).get(name) for pool in pools]
-        pools = [pool for pool, bound in zip(pools, bounds, strict=True) if bound is None]
-        if bounds and (bound := bounds[0]) is not None and not (pools or self._strangers):
-            return Wait(replace(bound, task_id="", queue=queue))
         rooms = [self._slots_of_pool(pool, name) for pool in pools]
         rooms += [(1, self._by_worker[worker.worker_id]) for worker in self._strangers]
         idle = sum(max(slots - len(taken), 0) for slots, taken in rooms)
@@ -454,25 +428,6 @@ class ReadyTasks:
             free = max(idle - len(self._stale.intersection(ids)), 0)
             return Wait(replace(reason, cause=Cause.NOT_TAKEN, count=free if pools else None))
         return Wait(reason)
-
-    def _held_back_by(self, pool: PoolRow) -> dict[str, Reason]:
-        """Return the reasons by name for the tasks that a pool holds back, as `workers/lending.py` decides."""
-        waiting = [lease for worker in pool.worker_ids for lease in self._lending.get(worker, ())]
-        on_threads = [lease for lease in waiting if lease.name not in pool.async_names]
-        on_loop = [lease for lease in waiting if lease.name in pool.async_names]
-        return {
-            lease.name: Reason(
-                cause=Cause.HELD_BACK,
-                task_id=lease.task_id,
-                name=lease.name,
-                queue=lease.queue,
-                subject=lease.worker_id,
-                count=len(leases),
-            )
-            for leases, most in ((on_threads, MAX_WAITING_THREADS), (on_loop, MAX_WAITING_ASYNC_TASKS))
-            if len(leases) >= most
-            for lease in leases
-        }
 
     def _slots_of_pool(self, pool: PoolRow, name: str) -> tuple[int, list[Reason]]:
         """Return the pool's number of slots for tasks with this name, and the reasons of the tasks that fill them."""

@@ -112,7 +112,6 @@ _REMEDIES: Final = {
         ("cancel",),
     ),
     Cause.SERVING_FAILED: Remedy(SERVING_ADVICE),
-    Cause.HELD_BACK: Remedy("give the task a `ctx` parameter, so that it is suspended while it waits"),
     Cause.PAUSED: Remedy("resume the queue"),
     Cause.QUESTION: Remedy("answer the question", ("answer",)),
     Cause.EVENT: Remedy("emit the event", ("emit",)),
@@ -261,7 +260,7 @@ def _link(reason: Reason) -> Cell:
         case Cause.TASK if reason.note:
             return cell("waits with its undo steps for its descendant")
         case _:
-            return cell("blocks on" if reason.blocks else "waits for")
+            return cell("waits for")
 
 
 def predicate(reason: Reason, now: datetime) -> Cell:
@@ -326,10 +325,6 @@ def _plain_predicate(reason: Reason, since: str, left: str) -> str:
     )
     plain_words = {
         Cause.READY: "is due, and waits for the next free worker",
-        Cause.HELD_BACK: (
-            f"is due, but is held back while {count} tasks without a `ctx` wait for "
-            f"other tasks in worker {process}"
-        ),
         Cause.TIMER: f"sleeps{subject and f' in step {subject}'} for another {left or '0s'}",
         Cause.RETRY: (
             f"{f'will retry step {subject}' if subject else 'will be retried'} in "
@@ -486,7 +481,7 @@ def task_advice(detail: TaskDetail, path: str) -> str:
 def ended_advice(detail: TaskDetail, path: str) -> str:
     """Return the advice for a task that has ended, if a plain requeue would be wrong for it."""
     task = detail.task
-    if task.replaced_by:
+    if task.activity.is_replaced:
         return ""
     if detail.undone_parent is not None and task.state in (State.FAILED, State.CANCELLED):
         return NOT_TO_RESUME + (

@@ -18,8 +18,8 @@ from dura.monitor.format.format_values import (
     who_paused,
     worker_process,
 )
-from dura.monitor.format.task_labels import task_name, with_id
-from dura.monitor.lists.tasks.describe_wait import Awaited, awaited_by, awaits_cell, rate_limit, waits_for
+from dura.monitor.format.task_labels import with_id
+from dura.monitor.lists.tasks.describe_wait import Awaited, awaited_by, rate_limit, waits_for
 from dura.monitor.task import explain
 from dura.monitor.task.attempts import attempt_cell, attempt_limit, attempt_name, fails_at_expiry, has_rounds
 from dura.monitor.task.error import failure_advice, in_step, leading_call, step_under_way
@@ -179,10 +179,6 @@ def _next(detail: TaskDetail, now: datetime) -> Iterator[Cell]:
     elif kind is Awaited.WORKER:
         yield cell("waits for a worker", FAINT)
     elif kind is Awaited.FUNCTION:
-        if (other := task.activity.awaited_task) and not detail.worker_gone:
-            yield (
-                awaits_cell(other) if other.has_ended else (("blocks on ", FAINT), (task_name(other), "cyan"))
-            )
         yield _lease(detail, now)
     elif attempt := _awaited_attempt(task):
         yield _next_attempt(attempt, detail, now)
@@ -238,7 +234,7 @@ def _times(detail: TaskDetail, now: datetime) -> list[Cell]:
         times.append(_noted("started", f"{ago(started, now)} ago"))
     if step := next((each for each in detail.in_progress if each.step_name), None):
         times.append((*in_step(step.step_name), (f" for {ago(step.since, now)}", "")))
-    elif task.state == State.RUNNING and last and not (task.ending or task.activity.awaited_task):
+    elif task.state == State.RUNNING and last and not task.ending:
         # The step began with the run, with a takeover, or when the step before it ended.
         ends = (each.finished_at for each in detail.checkpoints if each.kind not in INSTANTS)
         began = max(filter(None, (last.started_at, last.loss.at if last.loss else None, *ends)), default=None)

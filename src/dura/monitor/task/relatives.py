@@ -27,8 +27,7 @@ _SHOWN: Final = (8, 3, 2)
 """Maximum number of children per task that `tree` returns, at depths 1, 2 and 3."""
 
 _STATE: Final = (
-    "CASE WHEN t.state IN ('failed', "
-    "'cancelled') AND t.replaced_by IS NOT NULL THEN 'replaced' ELSE t.state END"
+    "CASE WHEN COALESCE(t.replaced_by, t.replaced_at) IS NOT NULL THEN 'replaced' ELSE t.state END"
 )
 """SQL for the state of the task `t`, or `replaced` if a requeue has spawned another task in its place."""
 

@@ -14,7 +14,6 @@ from dura.records.monitor.pools import PoolRow, Progress, Remaining, StaleRun, S
 from dura.records.monitor.task_detail import (
     AbandonedStep,
     Activity,
-    AwaitedTask,
     CheckpointRow,
     Conversation,
     Debouncing,
@@ -683,8 +682,6 @@ class Lease(Labelled):
     """How many of the `reclaims` were kills during a stop, which do not count as crashes."""
     is_renewed: bool = False
     """True if the worker's pool lives and renews the lease in the background, and the lease has not expired."""
-    awaited_task: AwaitedTask | None = None
-    """If the task has no context and is waiting for another task, that task. The run has then lent its worker."""
 
     @property
     def fails_at_expiry(self) -> bool:

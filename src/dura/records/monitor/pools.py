@@ -13,12 +13,6 @@ from dura.records.constants import LOST_SECONDS
 BLOCKED_SECONDS: Final = 5.0
 """How long an event loop may be blocked before that is a problem."""
 
-MAX_WAITING_THREADS: Final = 50
-"""With this many threads waiting for results, a pool claims no more tasks of their names, unless they are awaited."""
-
-MAX_WAITING_ASYNC_TASKS: Final = 1_000
-"""The same bound for async tasks, which take memory and a lease while they wait, but no thread."""
-
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class StackFrame:

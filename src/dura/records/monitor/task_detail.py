@@ -248,8 +248,6 @@ class AwaitedTask(Labelled):
 
     task_id: str
     name: str = ""
-    has_ended: bool = False
-    """Whether the task has ended, although the waiting task has not continued yet."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -259,6 +257,8 @@ class Activity:
     in_progress: tuple[StepInProgress, ...] = ()
     declared_step: str | None = None
     """The first declared step that has not finished. It is read only while the task runs."""
+    is_replaced: bool = False
+    """Whether a requeue of the task or of an ancestor has spawned another task in its place."""
     latest_step: str | None = None
     """The step that has finished last. It is read only for a running task whose current step is unknown."""
     earlier_steps: frozenset[str] = frozenset()

@@ -50,8 +50,6 @@ class Cause(StrEnum):
     RUNNING = "running"
     READY = "ready"
     """The task is due, and a worker can take it."""
-    HELD_BACK = "held_back"
-    """The task is due, but its pools have too many tasks without a context that are waiting for other tasks."""
     TIMER = "timer"
     """The task waits for a time."""
     RATE = "rate"
@@ -122,8 +120,6 @@ class Reason(Labelled):
     """If the task waits because it is debounced, the spawns that it has merged."""
     is_late: bool = False
     """True if the task has missed its deadline, and only waits to undo its steps."""
-    blocks: bool = False
-    """Internal: whether the task waits inside its running function, since it has no context."""
     misses_undo_step: bool = False
     """True if the task asks because its replay does not reach an undo step."""
     undone_parent: str | None = None

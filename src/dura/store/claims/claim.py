@@ -26,7 +26,6 @@ from time import monotonic
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 from weakref import ref
 lazy import asyncio
-lazy from concurrent.futures import Future
 
 from dura.db.backend import Backend
 from dura.db.concurrency.current_claim import claim_variable
@@ -66,33 +65,10 @@ class Supervised(Protocol):
         """Whether the process is being replaced while a call of this task ignores its timeout."""
 
 
-class Lender(Protocol):
-    """The interface through which a waiting task lends its place in a pool (`workers/lending.py`)."""
-
-    is_closed: bool
-    """Whether the pool has stopped, so that the waits have to be interrupted."""
-
-    def lend(self, claim: Claim, task_id: str) -> None:
-        """Let other tasks use the claim's place while it waits for a task."""
-
-    def take_back(self, claim: Claim, task_id: str) -> Future[None]:
-        """End that wait, and return a future that is done when the function may continue."""
-
-    def leave(self, claim: Claim) -> None:
-        """Forget the waits of a run that has ended."""
-
-    def awaits(self, task_id: str) -> bool:
-        """Whether a task of the pool waits for this task."""
-
-
 class Pool(Protocol):
     """The interface through which a handler uses the worker pool that runs it."""
 
     supervision: Supervised | None
-
-    @property
-    def lender(self) -> Lender | None:
-        """What lends the places of waiting tasks, or None if the pool cannot start further threads."""
 
     def is_stopping(self) -> bool:
         """Return whether the pool is shutting down gracefully."""

@@ -5,7 +5,7 @@ reading a partial index up to a LIMIT, so the cost of a claim does not depend on
 run can be claimed even if its `available_at` is in the future, so setting the clock back delays only sleeping runs.
 
 A queue with a concurrency limit offers only as many runs as it has free slots. Its other runs are not read,
-so they delay no other queue. A run in a blocking wait has lent its slot (see `blocking`).
+so they delay no other queue.
 
 A new token is larger than the run's last token and than the current time in microseconds, because a store
 that was restored from a backup does not know the latest tokens. A random number is added in case the clock
@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 from operator import attrgetter, itemgetter
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 from dura.base.clock import add_seconds, microseconds
 from dura.base.reserved_names import AWAITED, QUEUE_LOCK
@@ -90,16 +90,6 @@ class ClaimRow(NamedTuple):
     expires_at: str
 
 
-class Preference(Protocol):
-    """Finds the runs that a claim takes before all others. `claim_by_name.py` implements it."""
-
-    def has_work(self, connection: Connection, request: ClaimRequest) -> bool:
-        """Whether `runs` may find a run. This only reads."""
-
-    def runs(self, tx: Transaction, request: ClaimRequest) -> tuple[str, ...]:
-        """Return the ids of some preferred pending runs, best first."""
-
-
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ClaimRequest:
     """A request to claim a run: for which worker, for how long, and which runs."""
@@ -116,8 +106,6 @@ class ClaimRequest:
     """The ids of the runs to choose from, best first (see `claim_by_name`), or None to allow any run."""
     names: frozenset[str] | None = None
     """If set, the best run is claimed only if its task has one of these names; otherwise nothing is claimed."""
-    first: Preference | None = field(default=None, compare=False)
-    """Finds the runs to claim first, even if `only` leaves them out. None for an ordinary claim."""
     spare: Spare | None = field(default=None, compare=False)
     """Callback that picks the expired leases which the worker's pool must not reclaim, or None to reclaim all."""
 

@@ -50,11 +50,10 @@ _DEATHS: Final = """
 
 _CIRCUMSTANCES: Final = """
     SELECT (SELECT stop_asked_at <= ? FROM dura_pools WHERE instr(workers, ?) > 0 ORDER BY rowid DESC LIMIT 1),
-           r.shared_claim = r.claim_token,
-           (SELECT 1 FROM waits w WHERE w.run_id = r.run_id AND w.blocking_claim = r.claim_token LIMIT 1)
+           r.shared_claim = r.claim_token
     FROM runs r WHERE r.run_id = ?
 """
-"""Selects whether a run's pool was asked to stop, whether the run shared its process, and whether it was waiting.
+"""Selects whether a run's pool was asked to stop, and whether the run shared its process.
 
 It returns no text, so a damaged row does no harm.
 """
@@ -206,13 +205,13 @@ def record_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, 
     crashes = {}
     for lease in leases:
         before = deaths_of(tx.connection, lease.run_id)
-        was_stopping, had_neighbours, was_waiting = tx.execute(
+        was_stopping, had_neighbours = tx.execute(
             _CIRCUMSTANCES, (lease.ended_at, json.dumps(lease.worker_id), lease.run_id)
         ).fetchone()
         if was_stopping and before.excused_in_a_row < MAX_EXCUSED_KILLS:
             after = before._replace(excused=before.excused + 1, excused_in_a_row=before.excused_in_a_row + 1)
         else:
-            is_blamed = (before.trial is not None or not had_neighbours) and not was_waiting
+            is_blamed = before.trial is not None or not had_neighbours
             after = before._replace(in_a_row=before.in_a_row + 1, blamed=before.blamed + is_blamed)
             crashes[lease.run_id] = lease.reclaims + 1 - before.excused
         _write(tx, lease.run_id, after._replace(trial=None))

@@ -14,7 +14,6 @@ that do almost nothing.
 import json
 from collections.abc import Sequence
 from itertools import zip_longest
-from operator import attrgetter
 from typing import Any, Final
 
 from dura.db.postgres import failover
@@ -47,8 +46,6 @@ def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply
     done = [turn.settlement for turn in turns if turn.settlement is not None]
     requests = [turn.request for turn in turns if turn.request is not None]
     if len(requests) < len(turns) or len(set(map(kind_of, requests))) > 1 or requests[0].only is not None:
-        return None
-    if any(map(attrgetter("first"), requests)):
         return None
     if any(each.result is None or each.token is None or each.linked == LIMITED for each in done):
         return None

@@ -34,7 +34,7 @@ from dura.records.step_outcomes import SQL_ENDING_CLAIM, Ending
 from dura.retry import UNREADABLE_STRATEGY_DELAY, deferral_seconds, next_delay
 from dura.store.claims.fencing import RUN_BY_ID, record_not_called, record_stop, require_held
 from dura.store.queries.engine_queries import readable
-from dura.store.scheduling.concurrency_limits import SLOT_TO_GIVE_UP, free_slots, leave_line, take_slot
+from dura.store.scheduling.concurrency_limits import SLOT_TO_GIVE_UP, free_slots, take_slot
 from dura.store.spawning.spawn_notifications import report_failure
 from dura.store.steps.discrepancies import HAS_UNREAD, record_unread
 from dura.store.steps.failure_reasons import columns_of
@@ -289,13 +289,9 @@ def _update_task(tx: Transaction, run: Run, update: str, values: tuple[object, .
     if run.linked != LIMITED:
         tx.execute(update, values)
         return
-    returning = f"{update} RETURNING {SLOT_TO_GIVE_UP}, limit_only_running"
-    [(key, only_running)] = tx.execute(returning, values).fetchall()
+    [(key,)] = tx.execute(f"{update} RETURNING {SLOT_TO_GIVE_UP}", values).fetchall()
     if key is not None:
         free_slots(tx, [run.task_id], key)
-    elif only_running:
-        # The task may be in line for a slot that it has lent. Getting that slot would end its sleep early.
-        leave_line(tx, run.task_id)
 
 
 def give_back(tx: Transaction, run_id: str, token: int | None, *, keeps_place: bool = False) -> None:

@@ -6,7 +6,6 @@ turn would find anything, so that an idle pool takes no write lock.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from itertools import repeat
 from threading import Thread
@@ -129,15 +128,11 @@ def _claim_lacking(
     claims: list[ClaimRow | None],
     claim_alike: ClaimAlike,
 ) -> None:
-    """Fill the empty entries of `claims` with preferred runs, and the rest with the best pending runs."""
+    """Fill the empty entries of `claims` with the best pending runs."""
     alike: dict[object, dict[int, ClaimRequest]] = {}
     for number, request in enumerate(requests):
         if request is not None and claims[number] is None:
-            only = () if request.first is None else request.first.runs(tx, request)
-            if only and (preferred := claim_runs.claim(tx, [replace(request, only=only)])):
-                claims[number] = preferred[0]
-            else:
-                alike.setdefault(kind_of(request), {})[number] = request
+            alike.setdefault(kind_of(request), {})[number] = request
     for group in alike.values():
         for number, made in zip(group, claim_alike(tx, list(group.values())), strict=False):
             claims[number] = made
@@ -325,9 +320,7 @@ def anything_due(connection: Connection, now: str, request: ClaimRequest) -> boo
     if due or not pending:
         return bool(due)
     if request.only is not None:
-        return bool(request.only) or (
-            request.first is not None and request.first.has_work(connection, request)
-        )
+        return bool(request.only)
     if request.queues is None and request.max_priority is None and not restricted:
         return True
     return has_pending(connection, request)

@@ -167,8 +167,7 @@ _EXCEPTIONS: Final = {
         GROUP BY limit_key HAVING count(*) > max(limit_count)""",
     "a task with a limit runs only with a place": """
         SELECT task_id FROM tasks WHERE limit_key IS NOT NULL AND has_place IS NULL
-        AND (deadline_at IS NULL OR limit_only_running = 1) AND state IN ('pending', 'running')
-        AND (state = 'pending' OR task_id NOT IN (SELECT task_id FROM waits WHERE blocking_claim IS NOT NULL))""",
+        AND (deadline_at IS NULL OR limit_only_running = 1) AND state IN ('pending', 'running')""",
     "a task that counts only while it runs has no place while it sleeps": """
         SELECT task_id FROM tasks WHERE limit_only_running = 1 AND has_place = 1 AND state = 'sleeping'""",
     "a task waits for a place only while another one has it": f"""

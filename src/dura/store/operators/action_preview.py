@@ -261,16 +261,6 @@ def of_cancelled(connection: Connection, task: Task, *, undo: bool) -> Plan:
     return Plan(task=plan) if task.is_unrelated else _with_waiters(connection, plan, task.parent_id or "")
 
 
-def fatal_effects(past: Past, dropped: Sequence[CheckpointHead]) -> list[CheckpointHead]:
-    """Return the spawn whose child's failure has ended a task without a context, if a new attempt would repeat it."""
-    ends = [each for each in dropped if each.kind == OutcomeKind.FAILED_RESULT]
-    if past.task.undoes or past.origin is not Origin.OTHER_TASK or not ends:
-        return []
-    spawns = {each.step: each for each in past.outcomes if each.kind == OutcomeKind.STEP_SPAWN}
-    step = awaited_spawn(ends[-1].step, spawns)
-    return [] if step is None or spawns[step] in dropped else [spawns[step]]
-
-
 def unread_spawns(outcomes: Sequence[CheckpointHead]) -> list[CheckpointHead]:
     """Return the spawns and groups in `outcomes` for which `outcomes` does not record how their tasks ended."""
     read = _awaited(outcomes, outcomes)
@@ -292,7 +282,7 @@ def _visit(connection: Connection, task: Task, rewind: Rewind, options: _Options
         idempotency_keys.require_free(connection, task.task_id, task.run.name)
     elif task.task_id != options.root_id:
         outdated_job = None  # The plan of the ancestor that requeues this task already has the warning.
-    condition = "t.state || '' != 'completed' AND t.replaced_by IS NULL"
+    condition = "t.state || '' != 'completed' AND COALESCE(t.replaced_by, t.replaced_at) IS NULL"
     unfinished = read_children(connection, task.task_id, condition) if task.has_children else []
     if ending is not None:
         # A task that has begun to undo never resumes, so no child is requeued. A replacement spawns its own.
@@ -352,7 +342,7 @@ def _needed_children(
     fatal_ends = (each for each in dropped if any_error or each.step in unhandled)
     fatal = _awaited(fatal_ends, past.outcomes)
     found = []
-    for spawn in (*unread_spawns(past.kept(dropped)), *fatal_effects(past, dropped)):
+    for spawn in unread_spawns(past.kept(dropped)):
         for task_id in _spawned(connection, parent.task_id, spawn):
             child = read_successor(connection, task_id)
             if child is not None and child.state != State.COMPLETED:

@@ -186,7 +186,7 @@ class Past:
         """The stored failures that have stopped the task.
 
         These are failures of steps and of other tasks, timeouts, and the calls that were cancelled because of
-        them. For a task without a context, they are only failures of other tasks.
+        them. A task without a context has none, unless dura 3 has stored the failure of a task that it waited for.
 
         A failure counts if the task's error passes it on, or if the function has made no further call since. Any
         other failure is history that the function has acted on, for example with a fallback, even if that

@@ -24,6 +24,7 @@ from dura.store.operators import action_preview, requeue_checks
 from dura.store.operators.audit_log import Actor, record
 from dura.store.operators.outcomes_to_forget import CheckpointHead, Past, Rewind
 from dura.store.operators.rerun import as_spawned
+from dura.store.operators.respawned_children import record_replaced
 from dura.store.operators.task_with_run import Seen, Task, find_as_seen, find_task, read_successor
 from dura.store.queries.engine_queries import task_info
 from dura.store.spawning import idempotency_keys
@@ -317,6 +318,8 @@ def _forget(tx: Transaction, pasts: Sequence[Past], rewind: Rewind) -> dict[str,
         earlier = PatchPosition.read(its.requeued_from) or PatchPosition({}, {})
         if rewind.goes_back:
             place = _place_behind(past, dropped, earlier)
+            if past.task.has_children:
+                record_replaced(tx, task_id, {each.step for each in dropped})
         else:
             place = _place(tx, past, dropped, earlier, its, owed)
         places.append((json.dumps(place._asdict()) if place.open else None, task_id))
@@ -358,12 +361,11 @@ def _follow_children(tx: Transaction, past: Past, dropped: Sequence[CheckpointHe
 
     Groups need no update, because they look up their members each time.
     """
-    update = "UPDATE checkpoints SET state = ?, child_id = ?{} WHERE task_id = ? AND checkpoint_name = ?"
     for each in action_preview.unread_spawns(past.kept(dropped)):
         child = read_successor(tx.connection, each.spawned or "") if each.kind == OutcomeKind.SPAWN else None
         if child is not None and child.task_id != each.spawned:
             tx.execute(
-                update.format(""),
+                "UPDATE checkpoints SET state = ?, child_id = ? WHERE task_id = ? AND checkpoint_name = ?",
                 (of_spawn(child.task_id).value, child.task_id, past.task.task_id, each.step),
             )
             # Delete the wait for the old child, which still exists if the task paused to ask whether to undo.
@@ -371,13 +373,6 @@ def _follow_children(tx: Transaction, past: Past, dropped: Sequence[CheckpointHe
                 "DELETE FROM waits WHERE task_id = ? AND event_name = ?",
                 (past.task.task_id, f"{ENDED}{each.spawned}"),
             )
-    # A task without a context gets the child that has failed it, if that child was requeued too. Its next attempt
-    # would otherwise spawn a second child for the same work.
-    for each in action_preview.fatal_effects(past, dropped):
-        child = read_successor(tx.connection, each.spawned or "")
-        if child is not None and child.state not in (State.FAILED, State.CANCELLED):
-            values = (of_spawn(child.task_id).value, child.task_id, past.task.task_id, each.step)
-            tx.execute(update.format(", awaited = 1"), values)
 
 
 def _reason_of(tx: Transaction, task_id: str) -> dict[str, Any]:

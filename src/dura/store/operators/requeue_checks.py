@@ -37,6 +37,11 @@ def objection(connection: Connection, task: Task, rewind: Rewind) -> str | None:
     """Return why a task cannot be requeued with these options, whatever the operator consents to, or None."""
     if task.state not in (State.FAILED, State.CANCELLED):
         return _objection_to_waking(connection, task, rewind)
+    if task.replaced_at:
+        return (
+            "a requeue of its parent has replaced it, so a new task does its work. To do that work "
+            f"once more, run `dura rerun PATH {task.task_id}`"
+        )
     if not rewind.undoes:
         return _objection_to_resuming(connection, task, rewind)
     if task.replaced_by:

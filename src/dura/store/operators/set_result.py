@@ -131,6 +131,8 @@ def set_result(
     steps = _steps(tx, task, asking)
     step = next((each for each in steps if name in (each.name, each.first_name)), None)
     why = _UNDOING if task.ending is not None else _REFUSED_IN.get(task.state)
+    if task.replaced_at:
+        why = "a requeue of its parent has replaced it, so a new task does its work."
     is_busy = why is not None and task.state not in TERMINAL
     if why is None:
         why = _unknown(tx, task, steps, asking) if step is None else _objection(tx, task, step, steps, asking)

@@ -27,7 +27,7 @@ HAS_CHILDREN: Final = f"""COALESCE(
 _COLUMNS: Final = f"""
     {RUN_COLUMNS}, t.state, r.claim_token, r.sleep_cause, {WAKE_KIND}, r.wake_event, t.undoes, t.ending,
     t.enqueue_at, t.deadline_at, t.by_name, t.debounce_key, t.former_key, t.parent_id, t.parent_step,
-    t.cancellation, t.restarts, t.replaced_by, {HAS_BEGUN}, {HAS_CHILDREN},
+    t.cancellation, t.restarts, t.replaced_by, t.replaced_at, {HAS_BEGUN}, {HAS_CHILDREN},
     (SELECT 1 FROM waits w INDEXED BY waits_event_name WHERE w.event_name = '{ENDED}' || t.task_id LIMIT 1) IS NOT NULL
 """  # noqa: S608 - constants
 
@@ -67,6 +67,7 @@ class Task(NamedTuple):
     cancellation: str | None
     restarts: int
     replaced_by: str | None
+    replaced_at: str | None
     has_begun: bool
     """Whether a worker may have called the task's function."""
     has_children: bool
@@ -101,7 +102,7 @@ class Task(NamedTuple):
     @property
     def can_be_requeued(self) -> bool:
         """Whether the task has failed or was cancelled, and no other task has replaced it."""
-        return self.state in (State.FAILED, State.CANCELLED) and not self.replaced_by
+        return self.state in (State.FAILED, State.CANCELLED) and not (self.replaced_by or self.replaced_at)
 
     @property
     def pauses_before_retry(self) -> bool:

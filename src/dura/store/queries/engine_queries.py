@@ -262,12 +262,10 @@ def own_retry_delay(connection: Connection, task_id: str, failures: int) -> floa
         return UNREADABLE_STRATEGY_DELAY
 
 
-SLOTS_IN_USE: Final = """
-    SELECT count(*) FROM runs r INDEXED BY runs_running WHERE state = 'running' AND queue = ? AND (
-        SELECT 1 FROM waits w WHERE w.task_id = r.task_id AND w.blocking_claim = r.claim_token
-        AND w.resuming IS NULL LIMIT 1) IS NULL
-"""
-"""Counts the running runs of a queue that have not lent their slots. `postgres/hot_path.sql` repeats it."""
+SLOTS_IN_USE: Final = (
+    "SELECT count(*) FROM runs INDEXED BY runs_running WHERE state = 'running' AND queue = ?"
+)
+"""Counts the running runs of a queue. `postgres/hot_path.sql` repeats it."""
 
 
 def is_restricted(connection: Connection, queue: str) -> bool:

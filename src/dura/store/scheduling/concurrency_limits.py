@@ -16,9 +16,6 @@ parked and after each attempt, and joins the end of the wait list when it is due
 its deadline too, since it may have undo steps; `deadlines` ends it while it waits. In the wait list, such a
 task has the priority of its run, and all others have 0.
 
-Such a task also lends its slot during a blocking wait (see `store/blocking.py`), although it stays
-`running`. It returns to the front of the wait list, and so does a `limit_only_running` task that it waits for.
-
 A wait inside a step for a task of another `Dura` object does not park the waiting task. That task keeps its
 slot even with `limit_only_running`, so the two can deadlock.
 
@@ -103,7 +100,7 @@ SLOTS_OF_KEY: Final = "FROM dura_slots s WHERE s.kind IN ('held', 'reserved') AN
 """The start of a query of the held and reserved slots of a limit. The caller appends a comparison with the key."""
 
 _FRONT: Final = 2**63 - 1
-"""The highest priority in a limit's wait list, for a task that had to give up its slot, or that is awaited."""
+"""The highest priority in a limit's wait list, for a task that had to give up its slot."""
 
 _IS_PAUSED: Final = """(t.limit_only_running IS NOT NULL AND (
     SELECT paused_at FROM dura_queues WHERE queue = t.queue) IS NOT NULL)"""
@@ -156,9 +153,6 @@ SLOT_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 THE
 IS_SLOT_WANTED: Final = f"""(t.limit_only_running IS NOT NULL AND (
     SELECT 1 FROM waits w WHERE w.event_name = '{LIMIT_EVENT}' || t.limit_key LIMIT 1) IS NOT NULL)"""  # noqa: S608 - a constant
 """SQL for whether another task waits for the slot that the task `t` would free if it were parked."""
-
-MAY_MOVE_TO_FRONT: Final = f"(line_queue != '' AND line_priority < {_FRONT})"
-"""SQL for whether `move_to_front` would change a row of `waits`."""
 
 
 _TAKEN: Final = f"""
@@ -315,48 +309,6 @@ def step_back(tx: Transaction, task_id: str, key: str) -> None:
     fill_slots(tx, key)
 
 
-def lend_slot(tx: Transaction, task_id: str) -> None:
-    """Free the slot of a running task that begins a blocking wait, if the task has `limit_only_running`."""
-    leave_line(tx, task_id)
-    task = _pending(tx, task_id)
-    if task.only_running and task.has_slot:
-        free_slots(tx, [task_id], task.key)
-
-
-def take_slot_back(tx: Transaction, task_id: str) -> bool:
-    """Return whether a running task has the slot again that it has lent. If not, it gets the next free one."""
-    task = _pending(tx, task_id)
-    if task.has_slot or not task.only_running:
-        return True
-    tx.lock_name(f"{LIMIT_EVENT}{task.key}")
-    _join_line(tx, task, (task.queue, _FRONT))
-    fill_slots(tx, task.key)
-    return bool(_pending(tx, task_id).has_slot)
-
-
-def move_to_front(tx: Transaction, task_id: str) -> None:
-    """If this locked task has `limit_only_running` and waits for a slot, move it to the front of the wait list.
-
-    Other limits keep their order, on which programs rely.
-    """
-    tx.execute(
-        f"UPDATE waits SET line_priority = ? WHERE task_id = ? AND step_name = ? AND {MAY_MOVE_TO_FRONT}",  # noqa: S608 - a constant
-        (_FRONT, task_id, LIMIT_STEP),
-    )
-
-
-def give_way(tx: Transaction, task_id: str) -> None:
-    """Pass the slot of a locked `limit_only_running` task to the front of the wait list, unless it has started.
-
-    The task goes right behind that front.
-    """
-    task = _pending(tx, task_id)
-    tx.lock_name(f"{LIMIT_EVENT}{task.key}")
-    if tx.execute("SELECT 1 FROM tasks WHERE task_id = ? AND +state = 'pending'", (task_id,)).fetchall():
-        _add_to_wait_list(tx, task._replace(priority=_FRONT - 1))
-        fill_slots(tx, task.key)
-
-
 def leave_line(tx: Transaction, task_id: str) -> None:
     """Remove a task from the wait list of its limit key, if it is on it."""
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, LIMIT_STEP))
@@ -427,7 +379,12 @@ def _add_to_wait_list(tx: Transaction, task: _Pending, priority: int = 0) -> Non
 
     `priority` orders the wait list. A task with `limit_only_running` uses its run's priority instead.
     """
-    _join_line(tx, task, (task.queue, task.priority) if task.only_running else ("", priority))
+    position = (task.queue, task.priority) if task.only_running else ("", priority)
+    tx.execute(
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, kind, subject, asked_at, line_queue, "
+        "line_priority) VALUES (?, ?, ?, ?, 'limit', ?, ?, ?, ?) ON CONFLICT DO NOTHING",
+        (task.run_id, LIMIT_STEP, task.task_id, f"{LIMIT_EVENT}{task.key}", task.key, tx.now, *position),
+    )
     tx.execute(
         "UPDATE runs SET state = 'sleeping', sleep_cause = 'event', wake_event = ?, available_at = ? WHERE run_id = ?",
         (f"{LIMIT_EVENT}{task.key}", task.needs_slot_until or FOREVER, task.run_id),
@@ -438,14 +395,6 @@ def _add_to_wait_list(tx: Transaction, task: _Pending, priority: int = 0) -> Non
 def _record_asleep(tx: Transaction, task: _Pending) -> None:
     tx.execute("UPDATE tasks SET state = 'sleeping', has_place = NULL WHERE task_id = ?", (task.task_id,))
     tx.count_transition(task.queue, task.name, State.PENDING, State.SLEEPING)
-
-
-def _join_line(tx: Transaction, task: _Pending, position: tuple[str, int]) -> None:
-    tx.execute(
-        "INSERT INTO waits (run_id, step_name, task_id, event_name, kind, subject, asked_at, line_queue, "
-        "line_priority) VALUES (?, ?, ?, ?, 'limit', ?, ?, ?, ?) ON CONFLICT DO NOTHING",
-        (task.run_id, LIMIT_STEP, task.task_id, f"{LIMIT_EVENT}{task.key}", task.key, tx.now, *position),
-    )
 
 
 def _front(tx: Transaction, key: str, most: int) -> tuple[list[_Waiting], int, bool]:
@@ -482,11 +431,6 @@ def _displace_paused(tx: Transaction, key: str) -> bool:
 
 def _give_slot(tx: Transaction, waiting: _Waiting) -> None:
     leave_line(tx, waiting.task_id)
-    is_at_front = waiting.rank == -1 - _FRONT
-    if is_at_front and tx.changes(
-        "UPDATE tasks SET has_place = 1 WHERE task_id = ? AND +state = 'running'", (waiting.task_id,)
-    ):
-        return  # The task had lent its slot, and its worker is waiting for it.
     tx.execute(
         "UPDATE runs SET state = 'pending', sleep_cause = NULL, wake_event = NULL, available_at = ? WHERE run_id = ?",
         (tx.now, waiting.run_id),

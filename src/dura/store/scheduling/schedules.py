@@ -605,8 +605,7 @@ def _decoded(name: str, added: int, text: str) -> Schedule | None:
         row = json.loads(text)
         params = encode(row["task"]["params"], "the params")
         held, overlap = row.get("held"), row.get("overlap", "wait")
-        # dura 3 stored its default as null.
-        missed: Missed = "once" if row["missed"] is None else row["missed"]
+        missed: Missed = row["missed"]
         return Schedule(
             name=name,
             app=row["app"],

@@ -270,7 +270,6 @@ class Effect(NamedTuple):
     child_id: str
     params: str
     made_in: str | None
-    is_awaited: int | None
 
 
 def spawns_in_series(connection: Connection, task_id: str, series: str) -> list[Effect]:
@@ -279,7 +278,7 @@ def spawns_in_series(connection: Connection, task_id: str, series: str) -> list[
     rows = connection.execute(
         """
         SELECT c.number, c.checkpoint_name, c.child_id, COALESCE(c.params, t.first_params, t.params, 'null'),
-               c.made_in, c.awaited
+               c.made_in
         FROM checkpoints c LEFT JOIN tasks t ON t.task_id = c.child_id
         WHERE c.task_id = ? AND c.checkpoint_name >= ? AND c.checkpoint_name < ? AND c.series = ?
         AND c.child_id IS NOT NULL

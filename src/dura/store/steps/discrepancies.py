@@ -77,6 +77,12 @@ def record_unread(tx: Transaction, task_id: str, name: str) -> None:
         tx.warnings += (warning(name, task_id, DiscrepancyKind.UNREAD_MESSAGE),)
 
 
+def record_dropped_answer(tx: Transaction, task_id: str, name: str, step: str) -> None:
+    """Record that an answer was dropped because its question has changed, and log that after the commit."""
+    record(tx, task_id, NewDiscrepancy(DiscrepancyKind.ASKED_AGAIN, step))
+    tx.warnings += (warning(name, task_id, DiscrepancyKind.ASKED_AGAIN, step),)
+
+
 def forget_unread(tx: Transaction, task_id: str) -> None:
     """Delete a task's `unread_message` discrepancy, since a requeue lets it or its successor read the messages."""
     tx.execute(

@@ -174,7 +174,7 @@ _IS_HELD_UP: Final = f"""(
         AND w.unreached IS NULL AND CASE r.state
             WHEN 'sleeping' THEN r.wake_event IS NOT NULL AND r.available_at > :now AND (
                 SELECT 1 FROM waits l WHERE l.task_id = t.task_id AND l.line_queue IS NOT NULL LIMIT 1) IS NULL
-            WHEN 'running' THEN w.blocking_claim = r.claim_token OR (w.asked_at IS NOT NULL AND w.timeout_at > :now)
+            WHEN 'running' THEN w.asked_at IS NOT NULL AND w.timeout_at > :now
             END LIMIT 1) IS NOT NULL)"""  # noqa: S608 - constants
 """SQL for whether the task `t` with the run `r` is at a delay, a sleep or a wait.
 

@@ -26,6 +26,7 @@ from dura.records.constants import MAX_UNREAD_MESSAGES
 from dura.records.step_outcomes import Stored
 from dura.store.waits.wake_runs import wake_waiting
 from dura.values.stored_json import Payload, decode, encode, split_note, with_note
+lazy from dura.values.payloads import without_list_marks
 
 MAX_MESSAGE_CHARS: Final = 1_000_000
 """Maximum length of a message, in characters of JSON."""
@@ -64,7 +65,7 @@ class NewMessage(NamedTuple):
         A task keeps the keys of the release that began it, where only an object had its class, inside its JSON.
         """
         if self.classes is None or not begun_before_3:
-            return self.value + (self.classes or "")
+            return self.value + (without_list_marks(self.classes) or "")
         stored, name = decode(self.value), decode(self.classes)
         if type(stored) is not dict or type(name) is not str:
             return self.value

@@ -14,7 +14,7 @@ from dura.values.stored_json import decode, encode, with_deep_stack, without_not
 def is_same_question(asked: str, wanted: str) -> bool:
     """Return whether the stored question `asked` is the same as the question `wanted` that the code asks now.
 
-    The comparison ignores the note about a refused answer. A stored form may lack the names of its choices.
+    The comparison ignores the note about an earlier answer. A stored form may lack the names of its choices.
     """
     if asked == wanted:
         return True
@@ -25,10 +25,10 @@ def is_same_question(asked: str, wanted: str) -> bool:
     return json.dumps(stored) in (json.dumps(own), json.dumps(nameless))
 
 
-def asked_again(question: str, why: str) -> str:
-    """Return the question's JSON with a note added to its text that says why the last answer was refused."""
+def asked_again(question: str, why: str, fate: str = "refused") -> str:
+    """Return the question's JSON with a note added to its text that says why the last answer did not count."""
     asked = decode(question)
-    text = f"{asked['question']} (The last answer was refused: {why})"
+    text = f"{asked['question']} (The last answer was {fate}: {why})"
     return encode(asked | {"question": text, "first_asked": asked["question"]}, "the question")
 
 

@@ -433,7 +433,7 @@ def _event_or_timeout(tx: Transaction, wanted: Wait, run: Run, *, was_cancelled:
 
 
 def _continued(tx: Transaction, wanted: Wait) -> OpenWait | None:
-    """Return the step's stored wait, or None if it has none or its question has changed.
+    """Return the step's stored wait, or None if it has none or its unanswered question has changed.
 
     An unchanged question keeps its original event name. Any other wait raises `StepConflict` if its event
     differs.
@@ -442,8 +442,9 @@ def _continued(tx: Transaction, wanted: Wait) -> OpenWait | None:
         return None
     event, deadline, question = row
     if wanted.question is not None and question is not None:
-        if not is_same_question(question, wanted.question):
-            _forget(tx, wanted)  # An answer to the old question must not count.
+        # If the old question has an answer, `read_answer` decides whether that counts, and says so if it does not.
+        if not is_same_question(question, wanted.question) and not tx.execute(_EMITTED, (event,)).fetchone():
+            _forget(tx, wanted)
             return None
     elif event != wanted.event:
         raise StepConflict(

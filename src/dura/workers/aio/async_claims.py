@@ -88,13 +88,10 @@ class AsyncClaims:
         """Return a copy of the worker's claim request that matches only async tasks.
 
         Returns None if the event loop should claim no more runs for now. That is the case while the worker
-        stops, while the pool backs off from GIL contention, while a `serving` hook is failing, or while
-        waiting tasks have a say in the next claim.
+        stops, while the pool backs off from GIL contention, or while a `serving` hook is failing.
         """
         backoff, request = self._pool_state.backoff, worker.request
         if worker.is_stopping() or (backoff is not None and backoff.is_busy) or self._pool_state.outage.error:
-            return None
-        if worker.lender is not None and worker.lender.waiting and worker.lender.changes_claims():
             return None
         if request.worker_id not in self._requests:
             self._requests[request.worker_id] = replace(request, names=self._pool_state.async_names)
@@ -214,7 +211,7 @@ class AsyncClaims:
         """Return a worker that accepts the most priorities."""
         widest, highest = None, -ANY_PRIORITY - 2
         for worker in cast("set[Worker]", self._pool_state.workers.copy()):
-            if worker.has_place and not worker.abandoned:
+            if not worker.abandoned:
                 if worker.max_priority is None:
                     return worker
                 if worker.max_priority > highest:
@@ -242,8 +239,6 @@ class AsyncClaims:
         try:
             # Even with no run to choose from, the claim makes the sleeping runs pending that are due.
             request = replace(worker.request, only=search.find(worker.request))
-            if worker.lender is not None and worker.lender.waiting:
-                request = worker.lender.narrowed(request, self._pool_state.async_names)
             with worker.claim_lock:
                 if (task := self._pool_state.engine.claim_next(request)) is not None:
                     self._runs.start_all([task], worker)

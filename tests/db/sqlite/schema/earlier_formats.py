@@ -101,6 +101,7 @@ ADDED = {
         *(("step_attempts", each) for each in ("last_finished", "open_calls", "hung", "may_hide_undo")),
     ),
     20: (("checkpoints", "in_step"),),
+    21: (("tasks", "replaced_at"),),
 }
 """Columns by the version that has added them."""
 
@@ -108,6 +109,11 @@ ADDED = {
 def take_back(path: Path, version: int) -> None:
     """Take away what later versions have added."""
     with plain(path) as store:
+        if version < 21:
+            store.execute("ALTER TABLE checkpoints ADD COLUMN awaited INTEGER")
+            for column in ("blocking_claim", "resuming"):
+                store.execute(f"ALTER TABLE waits ADD COLUMN {column} INTEGER")
+            store.execute("CREATE INDEX waits_blocking ON waits (task_id) WHERE blocking_claim IS NOT NULL")
         if version < 19:
             store.execute(
                 "INSERT INTO state SELECT 'dura.counts', json_array(queue, task_name, state), tasks, "

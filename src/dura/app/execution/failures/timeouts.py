@@ -12,7 +12,6 @@ process at the latest, so undo steps and the step's next attempt wait until the 
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
 from threading import TIMEOUT_MAX, Event, Thread, Timer, get_ident
 from types import TracebackType
@@ -63,29 +62,12 @@ _REGISTERING_SECONDS: Final = 0.5
 class TaskTimeout:
     """The timeout of one call of a task's function, counted from the creation of this object.
 
-    A decorated function may spend part of the time on its thread, and the rest in a coroutine. The time for which
-    it waits for other tasks does not count.
+    A decorated function may spend part of the time on its thread, and the rest in a coroutine.
     """
 
     def __init__(self, run: Execution, seconds: float) -> None:
         self._run, self._ends_at = run, monotonic() + seconds
         self._message = f"task {run.definition.name} took longer than its timeout of {seconds:g} s"
-        self._paused_at: float | None = None
-        self._set_alarm: Callable[[float | None], None] | None = None
-        """While the function executes, makes it time out in so many seconds from now, or never for None."""
-        run.parts[TaskTimeout] = self
-        run.at_end.add(self._let_go)
-
-    def pause(self) -> None:
-        """Stop counting the time, because the function waits for another task."""
-        self._paused_at = monotonic()
-        self._move_alarm(None)
-
-    def resume(self) -> None:
-        """Count the time again."""
-        if self._paused_at is not None:
-            self._ends_at, self._paused_at = self._ends_at + monotonic() - self._paused_at, None
-            self._move_alarm(self._seconds_left())
 
     @contextmanager
     def on_thread(self) -> Iterator[None]:
@@ -96,7 +78,6 @@ class TaskTimeout:
         """
         run, thread, lock, is_recorded = self._run, get_ident(), Lock(), Event()
         has_returned = has_overrun = False
-        timer: Timer | None = None
 
         def fail() -> None:
             if run.is_cancelled():
@@ -120,24 +101,17 @@ class TaskTimeout:
             finally:
                 is_recorded.set()
 
-        def set_alarm(seconds: float | None) -> None:
-            nonlocal timer
-            with lock:
-                if timer is not None:
-                    timer.cancel()
-                if seconds is not None and not (has_returned or has_overrun):
-                    timer = Timer(min(seconds, TIMEOUT_MAX), expire)
-                    timer.daemon = True
-                    timer.start()
-
-        self._set_alarm = set_alarm
+        timer = Timer(min(self._seconds_left(), TIMEOUT_MAX), expire)
+        timer.daemon = True
         try:
-            self._move_alarm(self._seconds_left())
+            self._announce(self._seconds_left())
+            timer.start()
             yield
         finally:
-            self._move_alarm(None)
+            self._announce(None)
+            timer.cancel()
             with lock:
-                has_returned, self._set_alarm = True, None
+                has_returned = True
             if has_overrun:
                 is_recorded.wait()  # The timer's thread is still recording the end of the run.
                 if run.has_abandoned:
@@ -157,7 +131,6 @@ class TaskTimeout:
         try:
             async with limit:
                 observer.reset(observed)
-                self._set_alarm = partial(_reschedule_soon, asyncio.get_running_loop(), limit)
                 result = await awaitable
             if limit.expired():
                 warn_of_caught_timeout(self._run, "the function")
@@ -172,19 +145,10 @@ class TaskTimeout:
             raise
         finally:
             del limit  # It refers to the asyncio task, which would form a reference cycle with the exception.
-            self._set_alarm = None
             self._announce(None)
 
     def _seconds_left(self) -> float:
         return self._ends_at - monotonic()
-
-    def _move_alarm(self, seconds: float | None) -> None:
-        if (set_alarm := self._set_alarm) is not None:
-            self._announce(seconds)
-            set_alarm(seconds)
-
-    def _let_go(self) -> None:
-        self._run.parts.pop(TaskTimeout, None)
 
     def _announce(self, seconds: float | None) -> None:
         if (supervision := self._run.supervision) is not None:
@@ -443,16 +407,6 @@ def _record(run: Execution, step: str, operation: Callable[[Transaction], None])
         )
         return False
     return True
-
-
-def _reschedule_soon(loop: asyncio.AbstractEventLoop, limit: asyncio.Timeout, seconds: float | None) -> None:
-    """Move an asyncio timeout from any thread, without the task's observer."""
-
-    def reschedule() -> None:
-        with suppress(RuntimeError):  # The timeout has expired, or its block has ended.
-            limit.reschedule(None if seconds is None else loop.time() + seconds)
-
-    Context().run(loop.call_soon_threadsafe, reschedule)
 
 
 def _stack_of(thread: int) -> TracebackType | None:

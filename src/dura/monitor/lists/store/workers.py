@@ -22,7 +22,6 @@ from dura.monitor.format.table import CellContext, Column, Table, count, latest_
 from dura.monitor.format.task_labels import task_name
 from dura.monitor.lists.store.pools import pools, presences, renewing_workers, stack_in
 from dura.monitor.lists.store.throughput import ended_by
-from dura.monitor.lists.tasks.describe_wait import awaits_cell
 from dura.monitor.lists.tasks.leases_and_sleepers import MAX_LEASES, all_leases, lost_runs
 from dura.monitor.lists.tasks.progress import in_progress
 from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
@@ -69,7 +68,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
                 presence=presence,
                 leases=len(held[worker_id]),
                 leases_capped=leases_capped,
-                holding=tuple(sorted(held[worker_id], key=lambda each: bool(each.awaited_task))[:_HOLDING]),
+                holding=tuple(held[worker_id][:_HOLDING]),
                 lost=tuple(lost[worker_id]),
                 completed=completed[worker_id].total if worker_id in completed else 0,
                 failed=failed[worker_id].total if worker_id in failed else 0,
@@ -199,10 +198,6 @@ def _doing(worker: WorkerRow, context: CellContext) -> Cell:
         how = "still in" if run.is_reported else "may be in"
         return cell(f"{how} {'lost' if run.was_taken else 'cancelled'} {printable(run.name)}", "yellow")
     if worker.holding and worker.presence != "gone":
-        if (
-            worker.holding[0].awaited_task is not None
-        ):  # The waiting tasks come last, so all of them are waiting.
-            return cell(f"idle, {number(worker.leases)} waiting", FAINT)
         steps = (in_progress(lease.in_progress, context.now) for lease in worker.holding)
         return next(filter(None, steps), cell(Name(task_name(worker.holding[0]))))
     is_idle = worker.presence == "alive" and not worker.leases_capped and pool_of(worker, context.snapshot)
@@ -271,7 +266,7 @@ def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
         "WORKER": (("  ● ", "blue"), (Name(task_name(lease)), ""), (f" {context.id(lease.task_id)}", FAINT)),
         "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
         "SINCE": cells.held_for(lease, context.now),
-        "DOING": awaits_cell(lease.awaited_task) or in_progress(lease.in_progress, context.now),
+        "DOING": in_progress(lease.in_progress, context.now),
     }
     return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)
 

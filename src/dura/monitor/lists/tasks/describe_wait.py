@@ -44,10 +44,6 @@ _MAX_SLEEPERS: Final = 1_000
 """Maximum number of sleeping runs that `retrying_tasks` reads."""
 
 
-_MAX_BLOCKING_WAITS: Final = 20_000
-"""Maximum number of waits of running tasks that are read for one list."""
-
-
 _MAX_ERROR_CHARS: Final = 200
 """Maximum length of an error in a list, in characters."""
 
@@ -389,29 +385,6 @@ def _unfinished(tx: ReadTransaction, task_ids: Collection[str]) -> defaultdict[s
     return by_column((row for row in rows if (row["task_id"], row["step_name"]) not in finished), "task_id")
 
 
-def blocking_waits(tx: ReadTransaction, runs: Sequence[Row], labels: Labels | None) -> dict[str, AwaitedTask]:
-    """Return the task that each of these running runs waits for, by run id, if its function waits for one.
-
-    Of several, an unfinished task is preferred. Keys and parameters are read only if `labels` is given.
-    """
-    rows = tx.rows_of(
-        """
-        SELECT w.run_id, w.subject, t.task_name,
-               t.task_id IS NULL OR t.terminal_at IS NOT NULL
-        FROM json_each(?) pick CROSS JOIN runs r ON r.run_id = pick.value
-        CROSS JOIN waits w ON w.task_id = r.task_id AND w.blocking_claim = r.claim_token
-        LEFT JOIN tasks t ON t.task_id = w.subject LIMIT ?
-        """,
-        [run["run_id"] for run in runs],
-        _MAX_BLOCKING_WAITS,
-    )
-    found: dict[str, AwaitedTask] = {}
-    for run_id, task_id, name, has_ended in rows:
-        if run_id not in found or (found[run_id].has_ended and not has_ended):
-            found[run_id] = AwaitedTask(task_id=str(task_id), name=str(name or ""), has_ended=bool(has_ended))
-    return dict(zip(found, labels.named(tx, list(found.values())), strict=True)) if labels else found
-
-
 def error_line(reason: str | None) -> str | None:
     """Return a stored failure reason as one shortened line: `type: message`, or its text if it has neither."""
     if reason is None:
@@ -520,15 +493,6 @@ def failed_attempt(row: Sleeper | TaskRow, error: str) -> Cell:
     if not kind.replace(".", "_").isidentifier():
         return ((f"{failed} failed: ", FAINT), (error, ""))
     return ((kind, ""), (f" in {failed}", FAINT), (colon + message, ""))
-
-
-def awaits_cell(awaited: AwaitedTask | None) -> Cell:
-    """Show what the function of a running task waits for, such as `awaits render`, or nothing if it is not waiting."""
-    if awaited is None:
-        return EMPTY
-    if awaited.has_ended:
-        return cell("awaits a worker", FAINT)
-    return (("awaits ", FAINT), (task_name(awaited), ""))
 
 
 def next_try(retry: StepRetry) -> str:

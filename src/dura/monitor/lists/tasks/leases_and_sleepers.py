@@ -33,8 +33,6 @@ from dura.monitor.lists.tasks.describe_wait import (
     Awaited,
     awaited_by,
     awaited_event,
-    awaits_cell,
-    blocking_waits,
     cause_cell,
     debounce_in,
     sleeps,
@@ -128,7 +126,6 @@ def _leases(
     fields: Sequence[Mapping[str, Any]] = labels.of(tx, rows) if labels else [{}] * len(rows)
     in_progress = unfinished_steps(tx, rows)
     renewing = renewing_workers(tx, {row["worker_id"] for row in rows})
-    awaited = blocking_waits(tx, rows, labels)
     return tuple(
         record(
             Lease,
@@ -140,7 +137,6 @@ def _leases(
             excused=excused_kills(row),
             progress=progress_of(row["progress"]),
             in_progress=in_progress[row["run_id"]],
-            awaited_task=awaited.get(row["run_id"]),
             **label,
         )
         for row, label in zip(rows, fields, strict=True)
@@ -360,7 +356,7 @@ def _finished_steps(lease: Lease, context: CellContext, *, is_narrow: bool = Fal
 
 def _current_step(lease: Lease, context: CellContext) -> Cell:
     """Show the current step, after `✗ gone` if the worker has died, as a narrow screen has no WORKER column."""
-    step = awaits_cell(lease.awaited_task) or in_progress(lease.in_progress, context.now)
+    step = in_progress(lease.in_progress, context.now)
     if lease.task_id in context.hung_tasks:
         return tuple((words, cells.ALARM) for words, _ in (("hangs in " if step else "hangs", ""), *step))
     if not step and (task := context.tasks.get(lease.task_id)):

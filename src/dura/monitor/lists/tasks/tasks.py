@@ -17,7 +17,7 @@ from dura.monitor.format import cells
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, Name, cell
 from dura.monitor.format.format_values import NOTHING, compact, roughly_ago
 from dura.monitor.format.table import CellContext, Column, Table, age, count, name, task_id, task_label
-from dura.monitor.format.task_labels import Labels
+from dura.monitor.format.task_labels import Labels, task_name
 from dura.monitor.lists.store.pools import is_renewed, renewing_workers
 from dura.monitor.lists.tasks.describe_wait import (
     SLEEP,
@@ -25,8 +25,6 @@ from dura.monitor.lists.tasks.describe_wait import (
     Sleep,
     awaited_by,
     awaited_event,
-    awaits_cell,
-    blocking_waits,
     debounce_in,
     error_line,
     failed_attempt,
@@ -62,7 +60,7 @@ _ROWS: Final = f"""
     SELECT t.rowid AS seq, t.task_id, COALESCE(t.last_attempt_run, '') AS run_id, t.task_name AS name,
            t.queue, t.state, t.attempts, t.max_attempts, t.restarts + 1 AS round, t.parent_id, t.steps,
            t.enqueue_at AS enqueued_at, t.first_started_at AS started_at, t.terminal_at AS ended_at,
-           t.ending, t.replaced_by, t.undoes, r.priority, r.claim_token, r.claimed_by, r.progress,
+           t.ending, t.replaced_by, t.replaced_at, t.undoes, r.priority, r.claim_token, r.claimed_by, r.progress,
            {GIVEN_KEY} AS idempotency_key, {ACKNOWLEDGED} AS acknowledged, {SLEEP},
            {MAY_BE_OUTDATED} AS may_be_outdated,
            {_IS_RUNNING} AS is_running, {_IS_SLEEPING} AS is_sleeping,
@@ -116,11 +114,11 @@ class StepTotals:
             steps = iter(
                 tx.counts(f"SELECT {STEPS_DONE} FROM tasks t WHERE t.task_id = ?", tasks)  # noqa: S608
             )
-            for task_name, found in latest.items():
+            for each, found in latest.items():
                 taken = [next(steps) or 0 for _ in found] or [0]
-                self._totals[task_name] = median_high(taken) or None
+                self._totals[each] = median_high(taken) or None
                 if max(taken) > self._MAX_SPREAD_FACTOR * max(min(taken), 1):
-                    self.varying.add(task_name)
+                    self.varying.add(each)
         return self._totals
 
 
@@ -147,7 +145,6 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], caches: Caches) -> tup
     renewing = renewing_workers(tx, {row["claimed_by"] for row in running})
     in_progress = unfinished_steps(tx, running)
     latest = latest_steps(tx, [row for row in running if not _is_step_known(row, in_progress[row["run_id"]])])
-    blocking = blocking_waits(tx, running, caches.labels)
     found = []
     for row, label in zip(rows, caches.labels.of(tx, rows), strict=True):
         run_id, steps, ending = row["run_id"], names_in(row["steps"]), _ending(row)
@@ -157,7 +154,7 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], caches: Caches) -> tup
             in_progress=in_progress.get(run_id, ()),
             declared_step=row["declared_step"] and str(row["declared_step"]),
             latest_step=latest.get(row["task_id"]),
-            awaited_task=sleep.activity.awaited_task or blocking.get(run_id),
+            is_replaced=bool(row["replaced_by"] or row["replaced_at"]),
             undone=row["undone"] or 0,
             steps_vary=steps is None and row["name"] in caches.step_totals.varying,
             is_outdated=row["task_id"] in outdated,
@@ -295,8 +292,6 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
         return cell(f"ended {roughly_ago(task.ended_at, now)} ago" if task.ended_at else NOTHING, FAINT)
     if kind is Awaited.WORKER:
         return cell("queue's limit") if task.queue in context.full_queues else cell(kind.untimed, FAINT)
-    if kind is Awaited.FUNCTION and (other := task.activity.awaited_task):
-        return cell("a worker", FAINT) if other.has_ended else cell("another task")
     if task.is_renewed:
         return cell("lease renewed", FAINT)
     if left := task.remaining:
@@ -347,7 +342,11 @@ def unreported_step(task: TaskRow) -> Cell:
 def state_cell(task: TaskRow) -> Cell:
     """Show the task's state. An acknowledged failure is faint and has a check mark."""
     state = cells.task_state(task)
-    return cell(f"{cells.plain(state)} ✓", FAINT) if task.acknowledged and not task.replaced_by else state
+    return (
+        cell(f"{cells.plain(state)} ✓", FAINT)
+        if task.acknowledged and not task.activity.is_replaced
+        else state
+    )
 
 
 def _state(task: TaskRow, context: CellContext) -> Cell:
@@ -361,10 +360,11 @@ def _state(task: TaskRow, context: CellContext) -> Cell:
 def _latest_failure(task: TaskRow, _: CellContext) -> Cell:
     if task.error is None and task.next_retry is not None:
         return (("none; waits for ", FAINT), *retry_wait(task.next_retry))
-    if task.acknowledged and not task.replaced_by:
+    if task.acknowledged and not task.activity.is_replaced:
         return cell(printable(f"acknowledged: {task.error or ''}"), FAINT)
     return cell(
-        printable(task.error or ""), "red" if task.state == State.FAILED and not task.replaced_by else FAINT
+        printable(task.error or ""),
+        "red" if task.state == State.FAILED and not task.activity.is_replaced else FAINT,
     )
 
 
@@ -442,8 +442,6 @@ def _doing(task: TaskRow, context: CellContext) -> tuple[Cell, tuple[str, str]] 
     if _held(task, context):
         return None
     match awaited_by(task):
-        case Awaited.FUNCTION if activity.awaited_task:
-            return awaits_cell(activity.awaited_task), _NO_TIME
         case Awaited.FUNCTION if steps := [each.step_name for each in activity.in_progress if each.step_name]:
             others = f" +{len(steps) - 1}" if steps[1:] else ""
             lease = _NO_TIME if task.is_renewed else _time_left(task, now, "  lease: {} left")
@@ -461,7 +459,8 @@ def _doing(task: TaskRow, context: CellContext) -> tuple[Cell, tuple[str, str]] 
         case Awaited.ANSWER if activity.asks is not None:
             return (("asks ", FAINT), (folded(activity.asks), "")), _time_left(task, now, "  {} left")
         case Awaited.TASK if activity.awaited_task:
-            return awaits_cell(activity.awaited_task), _time_left(task, now, "  {} left")
+            awaited = (("awaits ", FAINT), (task_name(activity.awaited_task), ""))
+            return awaited, _time_left(task, now, "  {} left")
         case Awaited.EVENT | Awaited.MESSAGE | Awaited.TASK:
             return (("awaits ", FAINT), (waits_for(task)[0][0], "")), _time_left(task, now, "  {} left")
         case Awaited.FAMILY | Awaited.CODE | Awaited.HANDLER:

@@ -16,7 +16,7 @@ CREATE TABLE tasks (                                   -- the intent: one row pe
 
     queue             TEXT NOT NULL DEFAULT 'default',
     steps             TEXT,                            -- JSON list of declared step names, for progress
-    max_reclaims      INTEGER, deadline_at TEXT, undoes INTEGER NOT NULL DEFAULT 0 CHECK (undoes = 0 OR undoes = 1), ending TEXT, parent_id TEXT, parent_step TEXT, limit_key TEXT, limit_count INTEGER CHECK (limit_count > 0), has_place INTEGER CHECK (has_place = 1), scheduled_for TEXT, restarts INTEGER NOT NULL DEFAULT 0, first_params TEXT, by_name INTEGER NOT NULL DEFAULT 0, kept_for TEXT, owed TEXT, acknowledged_run TEXT, meta TEXT, debounce_key TEXT, debounce_until TEXT, debounce_spawns INTEGER, has_items INTEGER, has_refusals INTEGER, limit_only_running INTEGER, spared INTEGER, cancellation TEXT, keeps_children INTEGER, earlier_calls TEXT, kept_times TEXT, independent INTEGER, requeued_from TEXT, first_claim INTEGER, former_key TEXT, defaults TEXT, copied_from TEXT, begun_before_3 INTEGER, finishes_for TEXT, undo_began_at TEXT, schedule TEXT, dropped_items TEXT, replaced_by TEXT, requeued_for TEXT, notice_of TEXT,                         -- NULL: a lease may run out any number of times
+    max_reclaims      INTEGER, deadline_at TEXT, undoes INTEGER NOT NULL DEFAULT 0 CHECK (undoes = 0 OR undoes = 1), ending TEXT, parent_id TEXT, parent_step TEXT, limit_key TEXT, limit_count INTEGER CHECK (limit_count > 0), has_place INTEGER CHECK (has_place = 1), scheduled_for TEXT, restarts INTEGER NOT NULL DEFAULT 0, first_params TEXT, by_name INTEGER NOT NULL DEFAULT 0, kept_for TEXT, owed TEXT, acknowledged_run TEXT, meta TEXT, debounce_key TEXT, debounce_until TEXT, debounce_spawns INTEGER, has_items INTEGER, has_refusals INTEGER, limit_only_running INTEGER, spared INTEGER, cancellation TEXT, keeps_children INTEGER, earlier_calls TEXT, kept_times TEXT, independent INTEGER, requeued_from TEXT, first_claim INTEGER, former_key TEXT, defaults TEXT, copied_from TEXT, begun_before_3 INTEGER, finishes_for TEXT, undo_began_at TEXT, schedule TEXT, dropped_items TEXT, replaced_by TEXT, requeued_for TEXT, notice_of TEXT, replaced_at TEXT,                         -- NULL: a lease may run out any number of times
 
     CHECK (state = 'pending' OR state = 'running' OR state = 'sleeping'
         OR state = 'completed' OR state = 'failed' OR state = 'cancelled'),
@@ -71,7 +71,7 @@ CREATE TABLE checkpoints (                             -- the result of a finish
     checkpoint_name TEXT NOT NULL,
     state           TEXT,                              -- JSON; SQL NULL: a wait that timed out
     owner_run_id    TEXT,                              -- the run that finished it
-    updated_at      TEXT NOT NULL, kind TEXT, was TEXT, child_id TEXT, microseconds INTEGER, params TEXT, unused_params TEXT, unused_at TEXT, given_by TEXT, slept_since TEXT, slept_until TEXT, failure_path TEXT, patched_by TEXT, classes TEXT, unchecked INTEGER, awaited INTEGER, series TEXT, number INTEGER, handling TEXT, made_in TEXT, code TEXT, role TEXT, place TEXT, call TEXT, in_step TEXT,
+    updated_at      TEXT NOT NULL, kind TEXT, was TEXT, child_id TEXT, microseconds INTEGER, params TEXT, unused_params TEXT, unused_at TEXT, given_by TEXT, slept_since TEXT, slept_until TEXT, failure_path TEXT, patched_by TEXT, classes TEXT, unchecked INTEGER, series TEXT, number INTEGER, handling TEXT, made_in TEXT, code TEXT, role TEXT, place TEXT, call TEXT, in_step TEXT,
 
     PRIMARY KEY (task_id, checkpoint_name)
 ) STRICT;
@@ -87,7 +87,7 @@ CREATE TABLE waits (                                   -- a step that waits; at 
     step_name  TEXT NOT NULL,
     task_id    TEXT NOT NULL,
     event_name TEXT NOT NULL,                          -- dura.sleep: a durable sleep
-    timeout_at TEXT, question TEXT, asked_at TEXT, gives_up_at TEXT, unreached INTEGER, rate TEXT, gathered INTEGER, priority INTEGER, payload_form TEXT, line_queue TEXT, line_priority INTEGER, blocking_claim INTEGER, resuming INTEGER, kind TEXT NOT NULL DEFAULT 'event', subject TEXT NOT NULL DEFAULT '', answer_form TEXT,                                   -- the step's deadline, set once; NULL: none
+    timeout_at TEXT, question TEXT, asked_at TEXT, gives_up_at TEXT, unreached INTEGER, rate TEXT, gathered INTEGER, priority INTEGER, payload_form TEXT, line_queue TEXT, line_priority INTEGER, kind TEXT NOT NULL DEFAULT 'event', subject TEXT NOT NULL DEFAULT '', answer_form TEXT,                                   -- the step's deadline, set once; NULL: none
 
     PRIMARY KEY (run_id, step_name)
 ) STRICT;
@@ -265,7 +265,6 @@ CREATE TABLE dura_failed_calls (                  -- a call of a step's function
     PRIMARY KEY (task_id, position)
 ) STRICT;
 CREATE UNIQUE INDEX dura_failed_calls_step ON dura_failed_calls (task_id, step_name, run_id, number, ended_at);
-CREATE INDEX waits_blocking ON waits (task_id) WHERE blocking_claim IS NOT NULL;
 CREATE INDEX tasks_scheduled ON tasks (schedule) WHERE schedule IS NOT NULL AND terminal_at IS NULL;
 CREATE INDEX dura_schedules_held ON dura_schedules (task_name, held_since, name) WHERE held_since IS NOT NULL;
 CREATE TABLE dura_meta (
