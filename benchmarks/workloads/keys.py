@@ -35,12 +35,12 @@ def run(store: Store, *, keys: str, tasks: int, times: int) -> dict[str, float]:
         found = {f"bare {name}": seconds for name, seconds in _moves(bare, times).items()}
     with OpenMonitor(store.path, size=_SIZE) as monitor:
         if keys == "cursor":
-            return found | _moves(monitor, times, first="4")
+            return found | _moves(monitor, times, first="5")
         monitor.first_screen()
-        monitor.cost_of(["4"])
+        monitor.cost_of(["5"])
         # The first round loads what is shown, and is not counted.
         rounds = [
-            statistics.mean(monitor.cost_of([key]) for key in "714") if keys == "views" else _dialog(monitor)
+            statistics.mean(monitor.cost_of([key]) for key in "615") if keys == "views" else _dialog(monitor)
             for _ in range(times + 1)
         ]
     return found | {keys: statistics.median(rounds[1:])}

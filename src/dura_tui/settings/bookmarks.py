@@ -7,13 +7,15 @@ replaced as a whole, so that readers see either the old or the new file. A damag
 import json
 import os
 from collections.abc import Callable, Collection
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from dura.base.system.files.user_files import decode_text, read_at_most, replace_file
 from dura.base.text.shell_quoting import command, quoted_path
-from dura.filters import parse
+from dura.filters import parse, to_line
+from dura.filters.formatter import texts
+from dura.records import Condition
 from dura.values.json_text import read_json
 from dura_tui.settings import config
 from dura_tui.settings.view_registry import VIEW_FILTERS, VIEWS
@@ -45,6 +47,7 @@ def check_bookmark(bookmark: Bookmark, sorts: Callable[[str], Collection[str]]) 
     """
     if bookmark.view not in VIEWS:
         raise InvalidBookmark(f"there is no view {bookmark.view!r}: use one of {', '.join(VIEWS)}")
+    bookmark = on_screen(bookmark)
     columns, filtered = sorts(bookmark.view), VIEW_FILTERS.get(bookmark.view)
     if filtered is not None:
         parse(bookmark.filter, filtered.fields)
@@ -61,6 +64,21 @@ def check_bookmark(bookmark: Bookmark, sorts: Callable[[str], Collection[str]]) 
             f"the {bookmark.view} view cannot be sorted by {bookmark.sort!r}: use one of "
             f"{', '.join(columns)}; put a - before the column to reverse the order"
         )
+
+
+def on_screen(bookmark: Bookmark) -> Bookmark:
+    """Return the bookmark of the view that shows a bookmark's contents, such as Leases for `workers`.
+
+    Raises:
+        InvalidFilter: The filter of `workers` is not valid.
+    """
+    if bookmark.view == "workers":
+        # Its text is a part of a worker's id, and its columns are not on the screen.
+        where = [
+            Condition(field="worker", values=(f"*{text}*",)) for text in texts(parse(bookmark.filter, ()))
+        ]
+        return Bookmark("leases", to_line(where, ("worker",)))
+    return replace(bookmark, view=VIEWS[bookmark.view].place)
 
 
 def bookmark_command(path: str, bookmark: Bookmark, *, read_only: bool = False) -> str:

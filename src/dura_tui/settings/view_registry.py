@@ -38,16 +38,23 @@ class ViewFilter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ViewSpec:
-    """Describes one view of the monitor, such as Tasks or Workers, without importing the class that draws it."""
+    """Describes one view of the monitor, such as Tasks or Audit, without importing the class that draws it."""
 
     name: str
-    key: str
+    key: str = ""
     help: str
-    drawn_by: str
+    drawn_by: str = ""
     """The class that draws the view, as `module:Class` in `dura_tui.views`."""
     tables: tuple[Table[Any], ...]
     """The tables that `--once` prints for this view."""
     filter: ViewFilter | None = None
+    part_of: str = ""
+    """The view that shows these contents on the screen, if they are a view of their own only in print."""
+
+    @property
+    def place(self) -> str:
+        """The name of the view that opens for this name."""
+        return self.part_of or self.name
 
     @property
     def label(self) -> str:
@@ -70,17 +77,25 @@ _RUN_FIELDS: Final = (
 )
 _OF_A_TASK: Final = "part of a name, id, key or parameter"
 
-VIEW_SPECS: Final = (
+TABS: Final = (
     ViewSpec(
         name="overview",
         key="1",
-        help="problems, what is due next, totals",
+        help="problems, queues, and what is running",
         drawn_by="overview:OverviewView",
         tables=(COUNTS, QUEUES, WORKERS, FAILED_ATTEMPTS),
     ),
     ViewSpec(
-        name="leases",
+        name="queues",
         key="2",
+        help="the backlog and throughput of each queue",
+        drawn_by="queues:QueuesView",
+        tables=(QUEUES,),
+        filter=ViewFilter((), "part of a queue's name", on_screen=True),
+    ),
+    ViewSpec(
+        name="leases",
+        key="3",
         help="running tasks, their workers and their leases",
         drawn_by="simple_lists:LeasesView",
         tables=(LEASES,),
@@ -88,7 +103,7 @@ VIEW_SPECS: Final = (
     ),
     ViewSpec(
         name="sleeping",
-        key="3",
+        key="4",
         help="what sleeping tasks wait for, and until when",
         drawn_by="simple_lists:SleepingView",
         tables=(SLEEPING,),
@@ -96,31 +111,15 @@ VIEW_SPECS: Final = (
     ),
     ViewSpec(
         name="tasks",
-        key="4",
+        key="5",
         help="all tasks, with filters and sorting",
         drawn_by="simple_lists:TasksView",
         tables=(TASKS,),
         filter=ViewFilter(TASK_FIELDS, _OF_A_TASK, "state:failed name:import_* age>5m"),
     ),
     ViewSpec(
-        name="events",
-        key="5",
-        help="events that are awaited or were emitted",
-        drawn_by="simple_lists:EventsView",
-        tables=(EVENTS,),
-        filter=ViewFilter((), "part of an event's name"),
-    ),
-    ViewSpec(
-        name="state",
-        key="6",
-        help="namespaces, keys and values",
-        drawn_by="state:StateView",
-        tables=(NAMESPACES,),
-        filter=ViewFilter((), "part of a key, in any namespace", on_screen=True),
-    ),
-    ViewSpec(
         name="failures",
-        key="7",
+        key="6",
         help="failed attempts, grouped by error or by step",
         drawn_by="failures:FailuresView",
         tables=(FAILURE_GROUPS, FAILED_ATTEMPTS),
@@ -145,30 +144,33 @@ VIEW_SPECS: Final = (
         ),
     ),
     ViewSpec(
-        name="approvals",
+        name="state",
+        key="7",
+        help="namespaces, keys and values",
+        drawn_by="state:StateView",
+        tables=(NAMESPACES,),
+        filter=ViewFilter((), "part of a key, in any namespace", on_screen=True),
+    ),
+)
+"""The views that have a tab, from left to right."""
+
+VIEW_SPECS: Final = (
+    *TABS,
+    ViewSpec(
+        name="events",
         key="8",
-        help="questions and events that tasks wait for",
-        drawn_by="simple_lists:ApprovalsView",
-        tables=(APPROVALS,),
-        filter=ViewFilter(
-            (*_RUN_FIELDS, "event"), "part of a question or an event's name", "name:refund_* queue:mail"
-        ),
+        help="events that are awaited or were emitted",
+        drawn_by="simple_lists:EventsView",
+        tables=(EVENTS,),
+        filter=ViewFilter((), "part of an event's name"),
     ),
     ViewSpec(
-        name="workers",
-        key="9",
-        help="which workers are alive, and what each runs",
-        drawn_by="simple_lists:WorkersView",
-        tables=(WORKERS,),
-        filter=ViewFilter((), "part of a worker's id", on_screen=True),
-    ),
-    ViewSpec(
-        name="queues",
-        key="0",
-        help="the backlog and throughput of each queue",
-        drawn_by="queues:QueuesView",
-        tables=(QUEUES,),
-        filter=ViewFilter((), "part of a queue's name", on_screen=True),
+        name="schedules",
+        key="h",
+        help="when each schedule is due, and its tasks",
+        drawn_by="simple_lists:SchedulesView",
+        tables=(SCHEDULES,),
+        filter=ViewFilter((), "part of a schedule name or task name"),
     ),
     ViewSpec(
         name="audit",
@@ -180,18 +182,30 @@ VIEW_SPECS: Final = (
             ("actor", "action", "target"), "part of a task or a reason", "actor:ann action:requeue"
         ),
     ),
+)
+"""The views that the monitor draws."""
+
+_PARTS: Final = (
     ViewSpec(
-        name="schedules",
-        key="h",
-        help="when each schedule is due, and its tasks",
-        drawn_by="simple_lists:SchedulesView",
-        tables=(SCHEDULES,),
-        filter=ViewFilter((), "part of a schedule name or task name"),
+        name="approvals",
+        help="questions and events that tasks wait for",
+        part_of="sleeping",
+        tables=(APPROVALS,),
+        filter=ViewFilter(
+            (*_RUN_FIELDS, "event"), "part of a question or an event's name", "name:refund_* queue:mail"
+        ),
+    ),
+    ViewSpec(
+        name="workers",
+        help="which workers are alive, and what each runs",
+        part_of="leases",
+        tables=(WORKERS,),
+        filter=ViewFilter((), "part of a worker's id", on_screen=True),
     ),
 )
-"""All views, in the order of their shortcut keys."""
 
-VIEWS: Final = {view.name: view for view in VIEW_SPECS}
+VIEWS: Final = {view.name: view for view in (*VIEW_SPECS, *_PARTS)}
+"""Every name that `--view` and the finder take. `ViewSpec.place` says which view it opens."""
 
-VIEW_FILTERS: Final = {view.name: view.filter for view in VIEW_SPECS if view.filter is not None}
+VIEW_FILTERS: Final = {view.name: view.filter for view in VIEWS.values() if view.filter is not None}
 """The filter of each view, by view name. The overview and a task's page have no filter."""

@@ -1,18 +1,15 @@
 """Measures the cells of a table, and chooses its columns' widths, so that no name is cut while there is room.
 
 A column needs the width of the longest text that it has had, and so never shrinks while the list changes.
-Columns that need more than the table has get equal shares. A name that is still too long may then take the
-blank cells to its right, in its own row.
+Columns that need more than the table has get equal shares. A column has the same width in every row.
 """
 
 from collections.abc import Mapping, Sequence
-from itertools import pairwise, takewhile
 from typing import Final
 
 from rich.cells import cell_len
 
 from dura.monitor.format.cells import Cell, plain
-from dura.monitor.format.clipping import names_in
 from dura.monitor.format.table import Column, widen
 
 BEFORE_BAR: Final = len("23h 59m ")
@@ -27,9 +24,7 @@ _ENOUGH_TEXT_CELLS: Final = 36
 """The width to which such a column may cut a text that is not a name."""
 
 _TEXT_SHARE: Final = 0.29
-_FREE_TEXT_SHARE: Final = 0.25
-"""The part of a table's width up to which a long text competes with the names. It is smaller for a
-text that can take the blank cells of its label."""
+"""The part of a table's width up to which a long text competes with the names."""
 
 _MIN_TEXT_CELLS: Final = 8
 _MAX_PADDING_CELLS: Final = 6
@@ -50,7 +45,7 @@ class ColumnNeeds:
         self, titles: Sequence[str], keys: Sequence[str], changed: Mapping[str, Sequence[Cell]]
     ) -> bool:
         """Measure the `changed` rows, and return whether the needs have changed. `keys` lists all rows."""
-        self._latest = {key: changed.get(key) or self._latest[key] for key in keys}
+        self._latest = {key: cells for key in keys if (cells := changed.get(key) or self._latest.get(key))}
         before, self._needs = self._needs, {}
         for index, column in enumerate(self._columns):
             lengths = (cell_len(plain(row[index])) for row in changed.values())
@@ -83,8 +78,7 @@ class ColumnNeeds:
         ]
         # Names come first, then what keeps columns of a fixed width still, and then the rest of long texts.
         texts = [index for index in filling if not (columns[index].named or _is_drawn(columns[index]))]
-        shares = {index: _TEXT_SHARE if columns[index].reserved else _FREE_TEXT_SHARE for index in texts}
-        first = needs | {index: min(needs[index], int(width * share)) for index, share in shares.items()}
+        first = needs | {index: min(needs[index], int(width * _TEXT_SHARE)) for index in texts}
         left = widen(widths, first, width - _taken(widths))
         for index, each in columns.items():
             if index not in filling:
@@ -128,37 +122,6 @@ class ColumnNeeds:
             for index, need in needs.items()
             for column in (self._columns[index],)
         }
-
-    def row_widths(self, widths: Mapping[int, int], cells: Sequence[Cell]) -> dict[int, int]:
-        """Return the widths for one row, in which a name takes the blank cells to its right if it needs them.
-
-        That shifts the cells in between. So it is done only if the name is then whole, or if the next column
-        has free text anyway. Such a text in turn takes what a short label before it has not reserved.
-        """
-        found = dict(widths)
-        blank = {index: width - cell_len(plain(cells[index])) for index, width in widths.items()}
-
-        def lend(lender: int, taker: int, most: int) -> None:
-            lent = max(min(blank[lender], -blank[taker], most), 0)
-            for index, change in ((taker, lent), (lender, -lent)):
-                found[index] += change
-                blank[index] += change
-
-        for label, text in pairwise(widths):
-            if self._columns[text].fills and (reserved := self._columns[label].reserved):
-                lend(label, text, widths[label] - reserved)
-        for index in widths:
-            if blank[index] >= 0 or not names_in(cells[index], self._columns[index]):
-                continue
-            later = [other for other in widths if other > index]
-            # Numbers must stay aligned, so a right-aligned column lends only to its neighbour.
-            lenders = [*takewhile(lambda other: not self._columns[other].right, later)] or later[:1]
-            lenders = [other for other in lenders if blank[other] > 0]
-            if sum(blank[other] for other in lenders) < -blank[index]:
-                lenders = [other for other in lenders if other == later[0] and self._columns[other].fills]
-            for other in lenders:
-                lend(other, index, blank[other])
-        return found
 
 
 def _is_drawn(column: Column) -> bool:

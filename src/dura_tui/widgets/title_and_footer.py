@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import lru_cache
-from itertools import accumulate
 from pathlib import PurePath
 from typing import Any, Final
 
@@ -14,9 +13,9 @@ from rich.style import Style
 from rich.text import Text
 from textual.widget import Widget
 
-from dura.base.text.display import printable
+from dura.base.text.display import plural, printable
 from dura.base.text.display_zone import time_of_day
-from dura.monitor.format.cells import FAINT
+from dura.monitor.format.cells import FAINT, TITLE
 from dura.monitor.format.clipping import clip_middle
 from dura.monitor.format.format_values import ago, whole_duration
 from dura.monitor.lists.store.queues import shown_totals
@@ -24,7 +23,7 @@ from dura.monitor.problems.problem import Problem, Severity
 from dura.records import Snapshot
 from dura.values.stored_json import text_without_notes
 from dura_tui.settings.keys import DEFAULT_KEYMAP, Keymap
-from dura_tui.settings.view_registry import VIEW_SPECS
+from dura_tui.settings.view_registry import TABS
 from dura_tui.widgets.live_table import LiveTable
 lazy from dura_tui.background_reader import OpenStore
 
@@ -113,8 +112,8 @@ class Line(Widget):
         text = self._text.copy()
         if "\n" in text.plain:
             return text
-        text.rstrip()
-        text.truncate(max(self.size.width - 1, 1), overflow="ellipsis")
+        if cell_len(text.plain.rstrip()) >= self.size.width:
+            text.truncate(max(self.size.width - 1, 1), overflow="ellipsis")
         return text
 
 
@@ -142,11 +141,9 @@ def title_line(
     brand = " dura "
     if room < 14:
         brand = ""
-    text.append(brand, "bold")
+    text.append(brand, TITLE)
     cells, name = max(room - len(brand) - 1, 0), PurePath(path).name
-    # If shortening the path would cut the file's name, show only the name, which says more.
-    shown = clip_middle(path, cells)
-    text.append(" " + (shown if name in shown or cell_len(name) > cells else name))
+    text.append(" " + (path if cell_len(path) <= cells else clip_middle(name, cells)))
     text.append(" " * max(room - cell_len(text.plain), 0))
     for badge, style in right:
         text.append(" " * _GAP)
@@ -180,24 +177,30 @@ def clicked(action: str) -> Style:
     return Style(meta={"@click": action})
 
 
-def key_line(width: int, hints: Sequence[tuple[str, str, str]]) -> Text:
-    """Return the line of clickable key hints, with as many as fit in `width`.
+_STAYING_ACTIONS: Final = ("screen.back", "screen.jump", "app.command_palette", "screen.help")
 
-    `hints` must be in order of importance. The last hint is always shown.
+
+def key_line(width: int, hints: Sequence[tuple[str, str, str]]) -> Text:
+    """Return the line of clickable key hints. If they do not fit, the last ones are left out.
+
+    The hints for going back, for the finder and for the help stand at the right end, and always stay.
     """
-    *rest, last = hints
-    room, shown = width - len(last[0]) - len(last[1]) - 3, []
-    for hint in rest:
-        if (needed := cell_len(hint[0]) + cell_len(hint[1]) + 3) <= room:
-            room -= needed
-            shown.append(hint)
-    text = Text(no_wrap=True, overflow="crop", end="")
-    # The key for quitting has priority over the screen's other keys, but it is shown after them.
-    for key, label, action in (*sorted(shown, key=lambda hint: hint[2] == "screen.quit"), last):
-        text.append(f" {key} ", "bold blue")
-        text.append(label, clicked(action))
-        text.append(" ")
-    return text
+    shown = [
+        (action in _STAYING_ACTIONS, Text.assemble((key, "bold blue"), " ", (label, clicked(action))))
+        for key, label, action in hints
+    ]
+    gap = Text("   ")
+    left, right = (
+        [text for stays, text in shown if not stays],
+        gap.join(text for stays, text in shown if stays),
+    )
+    room = width - right.cell_len - 2
+    while left and sum(text.cell_len + len(gap) for text in left) > room:
+        left.pop()
+    line = gap.join(left)
+    return Text.assemble(
+        " ", line, " " * (room - line.cell_len), right, no_wrap=True, overflow="crop", end=""
+    )
 
 
 _MIN_NAME_CELLS: Final = 6
@@ -205,17 +208,17 @@ _MIN_NAME_CELLS: Final = 6
 
 
 def severity_badge(alarms: Sequence[Problem] | None) -> tuple[str, str]:
-    """Return the text and style of the badge for the worst alarm, which must be first in `alarms`.
+    """Return the text and style of the badge that counts the alarms of the worst severity.
 
     None means that the store has not been checked for problems.
     """
     if alarms is None:
         return "? unchecked", "yellow"
     if not alarms:
-        return "no alarm", "none"
-    if alarms[0].severity is Severity.CRITICAL:
-        return " ■ critical ", "bold reverse red"
-    return "▲ warning", "bold yellow"
+        return "✓ no problems", "green"
+    if critical := sum(alarm.severity is Severity.CRITICAL for alarm in alarms):
+        return f" ■ {critical} critical ", "bold reverse red"
+    return f"▲ {plural(len(alarms), 'warning')}", "bold yellow"
 
 
 def store_line(width: int, stores: Sequence[OpenStore], shown: OpenStore, key: str) -> Text:
@@ -253,141 +256,74 @@ def _mark(store: OpenStore) -> tuple[str, str]:
     return f" ▲{len(alarms)}", "bold red" if alarms[0].severity is Severity.CRITICAL else "yellow"
 
 
-_COUNTED: Final = {"leases": "bold yellow", "failures": "bold red", "approvals": "bold yellow"}
-"""The views whose tabs carry a count, each with the style of its count."""
+_COUNTED: Final = {"leases": "running", "sleeping": "sleeping", "failures": "failed"}
+"""The views whose tabs carry a count, each with the state of the tasks that it counts."""
 
-_COUNT_CELLS: Final = len(" (99)")
-"""The width reserved for a count. A count of three characters also takes one cell of the gap after it."""
+_COUNT_CELLS: Final = len(" 999")
+_MIN_SPACED_COLUMNS: Final = 120
+"""From this width of the terminal on, the tabs stand further apart."""
 
-_LAYOUTS: Final = ((1, 3), (2, 3), (2, 2), (3, 2))
-"""The layouts of the tabs as (number of rows, cells between two tabs). The first one that fits is used."""
-
-_LINES_PER_ROW: Final = 8
-"""The terminal's height that each row of tabs needs."""
-
-_HIGH: Final = 20
-"""From this terminal height on, in lines, a single row of tabs gets a blank line below it."""
+_RAISED: Final = dict(zip("0123456789", "⁰¹²³⁴⁵⁶⁷⁸⁹", strict=True))
 
 
 @dataclass(frozen=True, slots=True)
 class Tab:
-    """One of the views, as the strip of tabs shows it."""
+    """One of the views, as the line of tabs shows it."""
 
     name: str
     key: str
     label: str
     count: str = ""
-    """How many things in the view need attention, in at most three characters."""
-    is_empty: bool = False
-
-    @property
-    def title(self) -> str:
-        """The key, if the view has one, and the label."""
-        return f"{self.key} {self.label}".lstrip()
+    """How many tasks the view lists, in at most three characters."""
+    style: str = FAINT
+    """The style of the count, which has a colour if one of the tasks needs attention."""
 
 
-def tabs(
-    snapshot: Snapshot | None,
-    keymap: Keymap = DEFAULT_KEYMAP,
-    judged: Snapshot | None = None,
-) -> tuple[Tab, ...]:
-    """Return a tab for each view.
-
-    Args:
-        snapshot: The newest snapshot, so that a count agrees with its list.
-        keymap: The keys of the views.
-        judged: The snapshot last checked for problems, which also has the workers and the failed attempts.
-    """
-    counts: dict[str, str] = {}
-    holds: dict[str, object] = {}
+def tabs(snapshot: Snapshot | None, keymap: Keymap = DEFAULT_KEYMAP) -> tuple[Tab, ...]:
+    """Return the tabs. Pass the newest snapshot, so that a count agrees with its list."""
+    found = {view.name: Tab(view.name, keymap.for_view(view), view.label) for view in TABS}
     if snapshot is not None:
         totals = shown_totals(snapshot)
-        counts = {
-            "leases": "99+" if len(snapshot.endangered) > 99 else _count(len(snapshot.endangered)),
-            "failures": _count(totals.get("failed", 0), more=not snapshot.counts_exact),
-            # Count only questions, which need a person. Most other awaited events are emitted by programs.
-            "approvals": _count(snapshot.waiting_questions, more="waiting" in snapshot.truncated),
+        urgent = {
+            "leases": snapshot.endangered and "bold yellow",
+            "sleeping": snapshot.waiting_questions and "bold yellow",
+            "failures": totals.get("failed") and "bold red",
         }
-        holds = {name: name in snapshot.in_use for name in ("state", "audit", "schedules")}
-        holds |= {
-            "leases": totals.get("running"),
-            "sleeping": totals.get("sleeping"),
-            "tasks": snapshot.counts,
-            "events": "events" in snapshot.in_use or snapshot.waiting,
-            "failures": totals.get("failed") or judged is None or _has_failed_attempts(judged),
-            "approvals": snapshot.waiting,
-            "workers": judged is None or judged.workers or judged.pools,
-            "queues": snapshot.counts or snapshot.paused or snapshot.queue_limits,
-        }
-    return tuple(
-        Tab(
-            view.name,
-            keymap.for_view(view),
-            view.label,
-            counts.get(view.name, ""),
-            not holds.get(view.name, 1),
-        )
-        for view in VIEW_SPECS
-    )
+        for name, state in _COUNTED.items():
+            count = _count(totals.get(state, 0), more=not snapshot.counts_exact)
+            found[name] = replace(found[name], count=count, style=str(urgent[name] or FAINT))
+    return tuple(found.values())
 
 
 @lru_cache(32)
-def tab_strip(width: int, height: int, offered: tuple[Tab, ...], active: str) -> Text:
-    """Return the clickable tabs, in as few rows as they fit in, with the active tab highlighted.
-
-    A terminal that is too small for them gets only the active tab.
-    """
-    lines = _in_rows(width, height, offered, active) or [
-        _row(tuple(tab for tab in offered if tab.name == active), [1], active)
-    ]
-    if len(lines) == 1 and height >= _HIGH:
-        lines.append(Text())
-    return Text("\n", no_wrap=True, overflow="crop", end="").join(lines)
-
-
-def _has_failed_attempts(judged: Snapshot) -> bool:
-    return judged.failure_groups is not None and bool(judged.failure_groups.groups)
+def tab_strip(width: int, offered: tuple[Tab, ...], active: str) -> Text:
+    """Return the line of clickable tabs. If it is too narrow, it begins so that the active tab is in sight."""
+    shown = [_tab_text(tab, is_active=tab.name == active) for tab in offered]
+    place = next((place for place, tab in enumerate(offered) if tab.name == active), 0)
+    while place and sum(text.cell_len for text in shown[: place + 1]) >= width:
+        shown, place = shown[1:], place - 1
+    gap = "  " if width >= _MIN_SPACED_COLUMNS else ""
+    return Text(gap, no_wrap=True, overflow="crop", end="").join(shown)
 
 
 def _count(count: int, *, more: bool = False) -> str:
     """Return a count in at most three characters, rounded down."""
     if count < 1_000:
-        return f"{count or ''}{'+' if more and 0 < count < 100 else ''}"
+        return f"{count}{'+' if more and count < 100 else ''}"
     if count < 100_000:
         return f"{count // 1_000}k"
     return f".{count // 100_000}M" if count < 1_000_000 else f"{min(count // 1_000_000, 99)}M"
 
 
-def _in_rows(width: int, height: int, offered: tuple[Tab, ...], active: str) -> list[Text]:
-    """Return the rows of tabs in aligned columns, or nothing if the terminal is too small for all labels."""
-    for rows, gap in _LAYOUTS:
-        across = -(-len(offered) // rows)
-        needs = [cell_len(tab.title) + (_COUNT_CELLS if tab.name in _COUNTED else 0) + gap for tab in offered]
-        *starts, end = accumulate((max(needs[column::across]) for column in range(across)), initial=1)
-        if width >= end - gap + 1 and (rows == 1 or height >= rows * _LINES_PER_ROW):
-            firsts = range(0, len(offered), across)
-            return [_row(offered[first : first + across], starts, active) for first in firsts]
-    return []
-
-
-def _row(row: tuple[Tab, ...], starts: list[int], active: str) -> Text:
-    line, marked = Text(), (0, 0)
-    for tab, start in zip(row, starts, strict=False):
-        line.pad_right(start - line.cell_len)
-        begin = len(line)
-        line.append(
-            f"{tab.title} ({tab.count})" if tab.count else tab.title, clicked(f"screen.view('{tab.name}')")
-        )
-        if tab.name == active:
-            marked = begin - 1, len(line) + 1
-        elif tab.is_empty:
-            line.stylize("bright_black", begin)
-        else:
-            line.stylize("bold blue", begin, begin + len(tab.key))
-            line.stylize(_COUNTED.get(tab.name, ""), begin + len(tab.title))
-    line.append(" ")
-    line.stylize("bold reverse blue", *marked)
-    return line
+def _tab_text(tab: Tab, *, is_active: bool) -> Text:
+    """Return a tab, whose width depends neither on its count nor on whether it is active."""
+    key, count = _RAISED.get(tab.key, f"{tab.key} ".lstrip()), f" {tab.count}".rstrip()
+    text = Text.assemble(" ", (key, "bold blue"), tab.label, (count, tab.style), " ")
+    text.stylize(clicked(f"screen.view('{tab.name}')"))
+    if is_active:
+        text.stylize("bold reverse blue")
+    text.pad_right(_COUNT_CELLS - len(count) if tab.name in _COUNTED else 0)
+    return text
 
 
 class WholeRow(Line):

@@ -27,7 +27,7 @@ async def main(path: Path, uid: int, moment: str, views: str, *ids: str) -> None
     with TemporaryDirectory() as folder:
         engine = DurableEngine(Path(folder) / "store.db", clock=clock)
         shop = fill(engine)
-        await _drive(Path(folder) / "store.db", clock, shop, ("4",))
+        await _drive(Path(folder) / "store.db", clock, shop, ("5",))
         engine.close()
     os.setgroups([])
     os.setgid(uid)
@@ -44,7 +44,7 @@ async def _follow(clock: ManualClock) -> list[list[str]]:
         engine = DurableEngine(path, clock=clock)
         engine.spawn_task(name="job", params=None)
         async with running(path, clock) as pilot:
-            await show(pilot, "4", "")
+            await show(pilot, "5", "")
             for mode in (0o644, 0o444, 0o644):
                 path.chmod(mode)
                 monitor(pilot).tick()

@@ -81,7 +81,7 @@ def acting() -> bool:
 async def show(pilot: Screen, number: str, task_id: str) -> None:
     """Show a view with something under the cursor; for `detail` that of the task."""
     if number == "detail":
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await hit(pilot, "enter")
         await until(pilot, lambda: view(pilot).id == "detail" and table(pilot).row_count > 0)
     else:
@@ -101,7 +101,7 @@ async def drive(pilot: Screen, number: str, shop: Shop, *, palette: bool, rows: 
     """
     pressed = 0
     tasks = (shop.running, shop.failed, shop.delayed)[:rows]
-    for row in tasks if number in ("4", "detail") else ("",):
+    for row in tasks if number in ("5", "detail") else ("",):
         for key in keys():
             await arrive(pilot, number, row or shop.running)
             await hit(pilot, key)
@@ -125,7 +125,7 @@ async def arrive(pilot: Screen, number: str, task_id: str) -> None:
             await show(pilot, number, task_id)
     elif at != next(each.name for each in VIEW_SPECS if each.key == number):
         await hit(pilot, number)
-    if number == "4" and task_id in table(pilot).keys:
+    if number == "5" and task_id in table(pilot).keys:
         table(pilot).move_to(task_id)
 
 

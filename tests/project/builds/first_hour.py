@@ -111,7 +111,7 @@ def test_an_order_survives_a_kill_shows_in_the_monitor_and_ends_after_an_emit(wo
     monitor = Terminal(script("dura-tui"), "shop.db", size=(140, 40))
     request.addfinalizer(monitor.end)
     wait_until(lambda: "Overview" in monitor.shown().text)
-    monitor.press("3")
+    monitor.press("4")
     wait_until(lambda: "paid:o1" in monitor.shown().text)
     monitor.press("q")
     assert monitor.process.wait(60) == 0

@@ -47,7 +47,7 @@ async def test_enter_does_what_the_hint_says_and_only_y_sends(
     async with running(path, clock) as pilot:
         for name, (_, walk, answer) in WALKS.items():
             stored = ("SELECT payload FROM events WHERE event_name = ?", events[name])
-            await go_to(pilot, "8", events[name])
+            await go_to(pilot, "4", events[name])
             await pilot.press("enter")
             for keys, hint in walk:
                 await pilot.press(*keys.split())
@@ -65,7 +65,7 @@ async def test_a_question_keeps_its_lines_and_a_long_one_scrolls_above_its_form(
     task = started(engine, name="ship", params=None)
     event = ask(engine, task, question, {"type": "boolean"})
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", event)
+        await go_to(pilot, "4", event)
         await pilot.press("enter")
         await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "│    yes", "pgdn shows")
         assert "│  the end" not in text(pilot)
@@ -83,7 +83,7 @@ async def test_either_of_two_classes_with_the_same_fields_can_be_chosen(
     members = [{"type": "object", "title": name, "properties": {}} for name in ("Approve", "Reject")]
     event = ask(engine, started(engine, name="expense", params=None), "Pay?", {"anyOf": members})
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", event)
+        await go_to(pilot, "4", event)
         await pilot.press("enter")
         await says(pilot, 'Answer: {"$Approve": {}} or {"$Reject": {}}')
         await pilot.press(*'{"$Reject":{}}', "enter")

@@ -42,7 +42,7 @@ async def test_events_are_in_the_order_in_which_they_expire(path, engine, clock)
         waits[seconds] = wait(engine, f"approved:{seconds}", seconds)
         clock.advance(1)
     async with running(path, clock) as pilot:
-        await pilot.press("8")
+        await pilot.press("4")
         await says(pilot, "1m 39s", "no deadline", "4s")
         await until(pilot, lambda: runs_shown(pilot) == (waits[100], waits[800], waits[900], waits[None]))
 
@@ -52,7 +52,7 @@ async def test_waits_say_what_their_deadline_means(
 ) -> None:
     open_end, late, soon = (wait(engine, f"approved:{seconds}", seconds) for seconds in (None, 900, 50))
     async with running(path, clock) as pilot:
-        await pilot.press("8")
+        await pilot.press("4")
         await until(pilot, lambda: set(runs_shown(pilot)) == {soon, late, open_end})
         await says(pilot, "50s", "no deadline", "3 waits for an event")
         assert "the step times out and the task continues" in monitor(pilot).main.view.describe()
@@ -74,7 +74,7 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
     engine.emit_event(event_name="shipped:ord_1", payload=7)
     run = wait(engine, "approved:ord_2")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", run)
+        await go_to(pilot, "4", run)
         await pilot.press("e")
         await says(pilot, "after the event approved:ord_1", '"by": <text>', "Wakes 1 run")
         await pilot.press("ctrl+t")
@@ -98,7 +98,7 @@ async def test_what_somebody_has_begun_to_write_no_template_replaces(
 ) -> None:
     run = wait(engine, "approved:ord_2")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", run)
+        await go_to(pilot, "4", run)
         await pilot.press("e")
         await says(pilot, "Wakes 1 run")
         editor(pilot).text = "12"
@@ -178,7 +178,7 @@ async def test_the_dialog_fits_where_there_is_little_room(
 ) -> None:
     run = wait(engine, "approved:ord_2")
     async with running(path, clock, size=(40, 10)) as pilot:
-        await go_to(pilot, "8", run)
+        await go_to(pilot, "4", run)
         await pilot.press("e")
         await until(pilot, lambda: editor(pilot).has_focus)
         await pilot.press(*"null", "tab", "tab")

@@ -14,7 +14,7 @@ from tui.support.harness import go_to, running, says, text, tick, until
 async def test_a_message_is_sent_with_one_key_and_its_answer_appears(engine, path, clock) -> None:
     chat = Chat(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", chat.task_id)
+        await go_to(pilot, "5", chat.task_id)
         await pilot.press("enter")
         await says(pilot, "◐ waits for a message on chat", "m send message")
         await pilot.press("m", *"[b]7", "enter", "y")
@@ -46,7 +46,7 @@ def test_watch_prints_the_conversation_before_what_the_task_waits_for(engine, pa
 async def test_a_page_turns_to_the_conversation_when_that_begins(engine, path, clock) -> None:
     task = publisher(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task.task_id)
+        await go_to(pilot, "5", task.task_id)
         await pilot.press("enter")
         await says(pilot, "params")
         publish(engine, task, "answer", "Good ", "morning")
@@ -56,7 +56,7 @@ async def test_a_page_turns_to_the_conversation_when_that_begins(engine, path, c
 async def test_a_typed_topic_outlasts_a_refresh(engine, path, clock):
     chat = Chat(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", chat.task_id)
+        await go_to(pilot, "5", chat.task_id)
         await pilot.press("m")
         await says(pilot, "The task is waiting for topic chat.")
         await pilot.press("x", "tab", *"bids")

@@ -34,7 +34,7 @@ async def test_a_run_that_waits_is_named_though_very_many_others_wait_for_other_
         await says(pilot, "Give the event a name.")
         monitor(pilot).screen.query_one("#event", Input).value = "approved:229"
         await says(pilot, "Wakes 1 run", last[-8:])
-        await pilot.press("escape", "5", "slash", *"229", "enter")
+        await pilot.press("escape", "8", "slash", *"229", "enter")
         await says(pilot, "◆ awaited", last[-8:])
 
 

@@ -160,7 +160,7 @@ async def test_an_answer_is_sent_only_once_every_gap_is_filled(
         engine.set_state(namespace="templates", key="approved", value={"approved": None, "by": ""})
     run = wait(engine, "approved:2")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", run)
+        await go_to(pilot, "4", run)
         await pilot.press("e")
         await says(pilot, "Wakes 1 run", "null is allowed")
         await pilot.press("ctrl+s", "y", "ctrl+s")
@@ -185,7 +185,7 @@ async def test_one_letter_fills_the_gap_for_true_or_false(
     engine.emit_event(event_name="approved:1", payload={"approved": True})
     run = wait(engine, "approved:2")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", run)
+        await go_to(pilot, "4", run)
         await pilot.press("e")
         await says(pilot, "Wakes 1 run", '"approved": <true or false>')
         await pilot.press("f", "enter")
@@ -201,7 +201,7 @@ async def test_many_are_answered_only_once_every_gap_is_filled(
     engine.emit_event(event_name="approved:1", payload={"approved": True})
     runs = [wait(engine, f"approved:{number}") for number in (2, 3)]
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", runs[0])
+        await go_to(pilot, "4", runs[0])
         await pilot.press("asterisk", "e")
         await says(pilot, "Type 2 to continue", '"approved": <true or false>', "fill in <")
         await pilot.press("2", "enter")
@@ -217,7 +217,7 @@ async def test_an_empty_field_means_no_payload(
 ) -> None:
     run = wait(engine, "approved:2")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", run)
+        await go_to(pilot, "4", run)
         await pilot.press("e", "enter", "y")
         await says(pilot, "✓ emitted approved:2: woke 1 task")
     assert payloads(path, "approved:2") == ["null"]

@@ -44,7 +44,7 @@ def event_of(path: Address, step: str) -> str:
 
 
 async def open_question(pilot: Screen, path: Address, step: str) -> None:
-    await go_to(pilot, "8", event_of(path, step))
+    await go_to(pilot, "4", event_of(path, step))
     await pilot.press("enter")
 
 
@@ -54,7 +54,7 @@ async def test_questions_come_before_events_and_say_who_is_asked(
     asked(sandbox, asking.wait)
     path, _ = asked(sandbox, asking.ship, "o1")
     async with running(path, clock, size=(120, 24)) as pilot:
-        await pilot.press("8")
+        await pilot.press("4")
         await says(pilot, "? Ship order o1?", "for ann", "go:1", "8 Approvals (1)")
         assert table(pilot).keys[0] == event_of(path, "ship")
         await pilot.press("slash", *"order", "enter")
@@ -148,7 +148,7 @@ async def test_a_late_answer_is_refused_and_what_was_typed_stays(
 async def test_a_task_shows_its_question_then_who_answered(sandbox: Sandbox, clock: ManualClock) -> None:
     path, handle = asked(sandbox, asking.paint)
     async with running(path, clock, size=(119, 30)) as pilot:
-        await go_to(pilot, "4", handle.task_id)
+        await go_to(pilot, "5", handle.task_id)
         await pilot.press("i")
         await says(pilot, "with enter to see and answer its question")
         await pilot.press("enter")
@@ -178,7 +178,7 @@ async def test_cancel_asks_whether_steps_are_undone_first(
 ) -> None:
     path, handle = asked(sandbox, asking.ship, "o1")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", handle.task_id)
+        await go_to(pilot, "5", handle.task_id)
         await pilot.press("c")
         await says(pilot, "It already finished step 'charge'", "and then be cancelled", "↓ other ways")
         if not undone:
@@ -207,7 +207,7 @@ async def test_no_view_shows_the_engines_own_events(sandbox: Sandbox, clock: Man
             await until(pilot, lambda: monitor(pilot).main.view.snapshot is not None)
             assert not reserved.search(text(pilot).replace(str(path), ""))
         await go_to(
-            pilot, "3", str(rows(path, "SELECT run_id FROM runs WHERE task_id = ?", handle.task_id)[0][0])
+            pilot, "4", str(rows(path, "SELECT run_id FROM runs WHERE task_id = ?", handle.task_id)[0][0])
         )
         await pilot.press("slash", *"event:", "tab")
         assert not reserved.search(text(pilot).replace(str(path), ""))

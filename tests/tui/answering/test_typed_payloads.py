@@ -37,7 +37,7 @@ def waiting(sandbox: Sandbox, *kinds: Any, emitted: bool = False) -> tuple[str, 
 
 
 async def open_dialog(pilot: Screen, *words: str) -> None:
-    await pilot.press("8")
+    await pilot.press("4")
     await until(pilot, lambda: table(pilot).keys)
     await pilot.press("e")
     await says(pilot, "Wakes", *words)
@@ -126,7 +126,7 @@ async def test_a_payload_that_does_not_fit_is_replaced_on_the_page_of_its_task(
 ) -> None:
     path, [handle] = waiting(sandbox, bool, emitted=True)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", handle.task_id)
+        await go_to(pilot, "5", handle.task_id)
         await pilot.press("enter")
         await says(pilot, "replace the payload with `dura set-result")
         await pilot.press("H")

@@ -146,7 +146,7 @@ def test_on_a_terminal_a_last_line_says_where_the_task_is(path: Address, live: D
     task_id = live.spawn_task(name="charge_order", params=None, steps=["charge", "receipt"]).task_id
     terminal = Terminal("-m", "dura_tui", path, "--refresh", "0.1", "--watch", task_id[-8:])
     try:
-        wait_until(lambda: f"○ pending   charge_order {task_id[-8:]}" in said(terminal))
+        wait_until(lambda: f"○ ready   charge_order {task_id[-8:]}" in said(terminal))
         task = claim(live, timeout_secs=60)
         wait_until(lambda: "● running   charge_order" in said(terminal))
         assert b"\x1b[?1049h" not in terminal.output

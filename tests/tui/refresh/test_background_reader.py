@@ -214,7 +214,7 @@ def test_only_requests_are_read_while_the_app_is_behind():
 
 async def test_a_blocked_app_falls_behind_and_then_goes_on_without_a_key(path, engine, clock):
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         # This wait blocks the event loop, as a terminal that takes no output does.
         wait_until(pilot.app.store.feed._is_behind)
         engine.spawn_task(name="newest", params=None)

@@ -23,7 +23,7 @@ def is_dim(pilot: Screen, word: str) -> bool:
 async def test_a_frozen_screen_is_dim(path: Address, engine: DurableEngine, clock: ManualClock) -> None:
     fill(engine)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         assert not is_dim(pilot, "resize_image")
         await pilot.press("p")
         await until(pilot, lambda: is_dim(pilot, "resize_image"))
@@ -44,7 +44,7 @@ async def test_the_rows_of_a_store_that_cannot_be_read_are_dim_and_stand_still(
 
     fill(engine)
     async with running(path, clock, open_source=lambda: Breaking(path, clock=clock)) as pilot:
-        await pilot.press("2")
+        await pilot.press("3")
         broken.set()
         await pilot.press("r")
         await says(pilot, "the disk is gone")
@@ -69,7 +69,7 @@ async def test_a_view_that_comes_back_with_old_rows_is_not_live_until_it_is_read
     fill(engine)
     may_read.set()
     async with running(path, clock, open_source=lambda: Slow(path, clock=clock)) as pilot:
-        await pilot.press("4", "0")
+        await pilot.press("5", "2")
         clock.advance(30)
         await pilot.press("r")
         may_read.clear()

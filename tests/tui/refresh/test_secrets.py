@@ -39,13 +39,13 @@ async def all_views(pilot: Screen, task_id: str) -> str:
         await pilot.press(key.key)
         await until(pilot, lambda: table(pilot).row_count > 0 or "No" in text(pilot))
         seen.append(text(pilot))
-    await go_to(pilot, "4", task_id)
+    await go_to(pilot, "5", task_id)
     await pilot.press("enter")
     await until(pilot, lambda: view(pilot).id == "detail" and table(pilot).row_count > 0)
     for _ in range(table(pilot).row_count):
         await pilot.press("j")
         seen.append(text(pilot))
-    await pilot.press("6")
+    await pilot.press("7")
     for namespace in ("stripe", "app.secrets"):
         view(pilot).query_one("#state-namespaces").focus()
         await until(pilot, lambda: f"namespace\0{namespace}" in table(pilot).keys)  # noqa: B023
@@ -80,7 +80,7 @@ async def test_where_nothing_is_hidden_nothing_is_said(
 ) -> None:
     engine.set_state(namespace="poller", key="cursor", value={"page": 3, "tokens_used": 5})
     async with running(path, clock) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "cursor")
         assert "--reveal" not in text(pilot)
 
@@ -90,7 +90,7 @@ async def test_a_value_read_in_full_says_how_to_see_it_and_is_copied_as_it_is_sh
 ) -> None:
     engine.set_state(namespace="stripe", key="account", value={"api_key": SECRET, "limit": 5})
     async with running(path, clock) as pilot:
-        await go_to(pilot, "6", "namespace\0stripe")
+        await go_to(pilot, "7", "namespace\0stripe")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).key == "account")
         await pilot.press("enter")
@@ -109,7 +109,7 @@ async def test_the_rules_of_the_command_line_are_those_of_the_screen(
     async with running(
         path, clock, size=WIDE, redaction=Redaction(hide=("iban",), show=("session",))
     ) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, '"iban": "[hidden]"', '"session": "shown"')
 
 
@@ -192,7 +192,7 @@ async def test_a_hidden_value_is_edited_only_once_its_marks_are_replaced(
     engine.set_state(namespace="stripe", key="account", value={"token": SECRET, "limit": 5})
     before = dump(path)
     async with running(path, clock, size=(120, 40)) as pilot:
-        await go_to(pilot, "6", "namespace\0stripe")
+        await go_to(pilot, "7", "namespace\0stripe")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).key == "account")
         await pilot.press("E")

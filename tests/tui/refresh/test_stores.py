@@ -68,13 +68,13 @@ async def test_each_store_keeps_its_view_filter_cursor_marks_and_dialog(
     shop = fill(engine)
     letters = [mail.spawn_task(name="send_letter", params=None).task_id for _ in range(3)]
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
-        await pilot.press("4", "slash", *"state:pending", "enter")
+        await pilot.press("5", "slash", *"state:pending", "enter")
         await until(pilot, lambda: table(pilot).keys == (shop.pending,))
         await pilot.press("space", "c")
         await says(pilot, f"{short_name(str(path))} · Cancel")
         await pilot.press("ctrl+g")
         await says(pilot, "send_letter")
-        await go_to(pilot, "4", letters[1])
+        await go_to(pilot, "5", letters[1])
         await pilot.press("ctrl+g")
         await says(pilot, f"{short_name(str(path))} · Cancel")
         await pilot.press("escape")
@@ -91,7 +91,7 @@ async def test_an_action_goes_to_the_store_whose_dialog_it_is_and_nowhere_else(
     for each in (engine, mail):
         each.set_state(namespace="feeds", key="cursor", value=1)
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
-        await pilot.press("ctrl+g", "6")
+        await pilot.press("ctrl+g", "7")
         await until(pilot, lambda: "feeds" in text(pilot))
         await pilot.press("tab")
         await until(pilot, lambda: table(pilot).key is not None)
@@ -109,7 +109,7 @@ async def test_an_action_that_ends_while_another_store_is_shown_closes_its_dialo
 ) -> None:
     shop = fill(engine)
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
-        await go_to(pilot, "4", shop.pending)
+        await go_to(pilot, "5", shop.pending)
         with plain(path) as other:
             other.execute("BEGIN IMMEDIATE")
             await pilot.press("c")

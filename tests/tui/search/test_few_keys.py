@@ -27,7 +27,7 @@ async def test_an_order_is_found_by_its_parameter(path, engine, clock) -> None:
         await until(pilot, lambda: re.search("bill.*ship", in_dialog(pilot)))
         await pilot.press("escape", "colon", *"que", "enter")
         assert view(pilot).id == "queues", "a view comes before a task with its name in a parameter"
-        await pilot.press("4")
+        await pilot.press("5")
         assert re.search(r"✗ failed +ship ord_4711 .* KeyError: no street", text(pilot))
 
 
@@ -40,7 +40,7 @@ async def test_the_slowest_finished_tasks_come_first(path, engine, clock) -> Non
         engine.complete_run(run_id=task.run_id, result=None)
     engine.spawn_task(name="unfinished", params=None)
     async with running(path, clock) as pilot:
-        await pilot.press("4", "s", "t")
+        await pilot.press("5", "s", "t")
         await says(pilot, "1 to 4 of 4")
         assert re.findall(r"completed +sync.* took (.+?)  ", text(pilot)) == [
             "1m 30s",
@@ -63,6 +63,6 @@ async def test_a_queue_is_empty_only_without_unfinished_tasks(path, engine, cloc
     engine.spawn_task(name="remind", params=None, queue="later", available_after=timedelta(hours=1))
     engine.cancel_task(engine.spawn_task(name="remind", params=None, queue="over").task_id)
     async with running(path, clock) as pilot:
-        await pilot.press("0")
+        await pilot.press("2")
         await says(pilot, "RUNNING", "SLEEPING")
         assert re.search(r"labels.* busy +1 +· .*\n later.* none due +· +1 .*\n over.* empty", text(pilot))

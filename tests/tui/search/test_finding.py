@@ -66,37 +66,37 @@ async def test_every_list_of_runs_is_filtered_by_fields(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(150, 30)) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await type_filter(pilot, "-state:completed step:approval")
         await until(pilot, lambda: names(pilot) == ["charge_order"])
         await says(pilot, "filter -state:completed step:approval")
-        await pilot.press("2")
+        await pilot.press("3")
         await type_filter(pilot, "worker:web1* name:resize_*")
         await until(pilot, lambda: names(pilot) == ["resize_image"])
         await says(pilot, "1 match", "filter worker:web1* name:resize_*")
         await type_filter(pilot, "worker:other")
         await says(pilot, "0 match", "Nothing matches the filter")
-        assert "2 Leases" in text(pilot)
-        await pilot.press("3")
+        assert "³Leases" in text(pilot)
+        await pilot.press("4")
         await type_filter(pilot, "attempts>1")
         await until(pilot, lambda: names(pilot) == ["sync_crm"])
         assert "first" not in view(pilot).describe()
-        await pilot.press("8")
+        await pilot.press("4")
         await type_filter(pilot, "queue:default ord_1")
         await until(pilot, lambda: names(pilot) == ["charge_order"])
         await type_filter(pilot, "queue:mail")
         await says(pilot, "0 match")
-        await pilot.press("7")
+        await pilot.press("6")
         await type_filter(pilot, "name:import_*")
         await says(pilot, "1 failed task", "ValueError", "filter name:import_*")
         await gone(pilot, "TimeoutError")
-        await pilot.press("5")
+        await pilot.press("8")
         await type_filter(pilot, "catalog")
         await until(pilot, lambda: table(pilot).keys == ("event\0catalog.ready",))
-        await pilot.press("9")
+        await pilot.press("3")
         await type_filter(pilot, "web2")
         await says(pilot, "0 workers", "filter web2")
-        await pilot.press("0")
+        await pilot.press("2")
         await type_filter(pilot, "def")
         await until(pilot, lambda: table(pilot).keys == ("default",))
         await pilot.press("escape")
@@ -108,7 +108,7 @@ async def add_to_filter(pilot: Screen, *words: str) -> None:
     await pilot.press("slash", *"".join(words), "enter")
 
 
-@pytest.mark.parametrize(("number", "state"), [("4", ""), ("3", "sleeping")])
+@pytest.mark.parametrize(("number", "state"), [("5", ""), ("4", "sleeping")])
 async def test_a_search_can_leave_the_earlier_filter_out(
     path: Address, engine: DurableEngine, clock: ManualClock, number: str, state: str
 ) -> None:
@@ -141,7 +141,7 @@ async def test_a_search_from_the_overview_begins_without_the_last_filter(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await type_filter(pilot, "state:failed")
         await pilot.press("1")
         await add_to_filter(pilot, "ord_1")
@@ -175,7 +175,7 @@ async def test_a_group_of_filtered_failures_stands_for_the_tasks_that_match(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
-        await pilot.press("7")
+        await pilot.press("6")
         await type_filter(pilot, "name:import_*")
         await says(pilot, "filter name:import_*")
         target = view(pilot).target()
@@ -188,7 +188,7 @@ async def test_what_is_wrong_in_a_filter_is_said_and_marked(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("4", "slash", *"name:a stat:failed", "enter")
+        await pilot.press("5", "slash", *"name:a stat:failed", "enter")
         await says(pilot, "✗ unknown field stat: did you mean state?")
         line = monitor(pilot).focused
         assert line is not None
@@ -197,7 +197,7 @@ async def test_what_is_wrong_in_a_filter_is_said_and_marked(
         await gone(pilot, "✗ unknown field")
         await pilot.press("enter")
         await says(pilot, "filter name:a state:failed")
-        await pilot.press("2", "slash", *"state:failed", "enter")
+        await pilot.press("3", "slash", *"state:failed", "enter")
         await says(pilot, "✗ this list has no field state: its fields are name, queue")
 
 
@@ -205,7 +205,7 @@ async def test_tab_completes_fields_and_values_that_the_store_knows(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("4", "slash")
+        await pilot.press("5", "slash")
         await says(pilot, "tab name:")
         await pilot.press(*"na", "tab")
         await says(pilot, "charge_order  import_catalog")
@@ -251,10 +251,10 @@ async def test_the_help_of_a_list_says_what_its_filter_takes(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(80, 50)) as pilot:
-        await pilot.press("8", "question_mark")
+        await pilot.press("4", "question_mark")
         await says(pilot, "/  filters the list by these fields:", "event:", "Any other text matches part of")
         assert "fields: name: queue: id: key: error: step: age> attempts> parent: meta:" in unbroken(pilot)
-        await pilot.press("escape", "5", "question_mark")
+        await pilot.press("escape", "8", "question_mark")
         await says(pilot, "/  filters the list.", "The text that you type matches part of an event's name")
 
 
@@ -265,7 +265,7 @@ async def test_tasks_are_sorted_by_any_column_and_turned_round(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(160, 30)) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await until(pilot, lambda: len(names(pilot)) == 8)
         await pilot.press("s")
         await says(pilot, "Sort by", "default order: newest first", "name")
@@ -289,7 +289,7 @@ async def test_tasks_are_sorted_by_any_column_and_turned_round(
 
 async def test_a_click_on_a_header_sorts_by_it(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
-        await pilot.press("3")
+        await pilot.press("4")
         await until(pilot, lambda: len(names(pilot)) == 3)
         own = names(pilot)
         await pilot.pause()
@@ -310,7 +310,7 @@ async def test_the_cursor_stays_with_its_row_when_a_list_is_sorted(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
-        await pilot.press("3")
+        await pilot.press("4")
         await until(pilot, lambda: len(names(pilot)) == 3)
         held = table(pilot).keys[1]
         table(pilot).move_to(held)
@@ -351,7 +351,7 @@ async def test_a_list_that_is_not_whole_says_of_what_it_is_sorted(
         ]
     )
     async with running(path, clock, size=(110, 30)) as pilot:
-        await pilot.press("3")
+        await pilot.press("4")
         await until(pilot, lambda: len(names(pilot)) == 500)
         view(pilot).set_sort("name")
         await says(pilot, "sort name among the first 500 (soonest due first)")
@@ -394,7 +394,7 @@ async def test_a_filter_that_is_left_before_it_was_read_leaves_the_list_as_it_wa
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await until(pilot, lambda: shop.failed in table(pilot).keys)
         await pilot.press("p")  # Now only what is asked for is read.
         view(pilot).set_filter("name:send_*")
@@ -408,7 +408,7 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
     async with running(path, clock) as pilot:
         await pilot.press("f")
         await says(pilot, "No saved filters yet. Filter or sort a list")
-        await pilot.press("escape", "4")
+        await pilot.press("escape", "5")
         await type_filter(pilot, "state:failed name:import_*")
         await pilot.press("s", "2", "f")
         await says(pilot, "save this filter: tasks: state:failed name:import_* sort name")
@@ -449,7 +449,7 @@ async def test_the_same_name_again_is_asked_about(
     path: Address, shop: Shop, clock: ManualClock, kept: Path
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         for line in ("state:failed", "state:pending"):
             await type_filter(pilot, line)
             await pilot.press("f")
@@ -471,7 +471,7 @@ async def test_a_damaged_file_is_reported_and_left_alone(
     kept.parent.mkdir(parents=True)
     kept.write_text('{"version": 1, "filters": [')
     async with running(path, clock, size=(200, 50)) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await type_filter(pilot, "state:failed")
         await pilot.press("f")
         await until(pilot, lambda: "Repair it, or move it away" in in_dialog(pilot))
@@ -509,7 +509,7 @@ async def test_the_monitor_begins_where_it_is_told(path: Address, shop: Shop, cl
         await pilot.press("Y")
         await until(pilot, lambda: monitor(pilot).clipboard)
         assert monitor(pilot).clipboard == bookmark_command(str(path), start)
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         await pilot.press("enter")
         await says(pilot, "import_catalog")
         await pilot.press("Y")

@@ -37,7 +37,7 @@ async def test_a_parameter_is_found_and_a_hidden_one_is_refused(
     engine.spawn_task(name="other", params={"n": 12})
     async with running(path, clock) as pilot:
         monitor(pilot).main.go(Bookmark("tasks", "param:otp=7"))
-        await pilot.press("4", "slash", *"param:n=1", "enter")
+        await pilot.press("5", "slash", *"param:n=1", "enter")
         await until(pilot, lambda: names(pilot) == ["wanted"])
         await pilot.press("slash", *"param:otp=7", "enter")
         await says(pilot, "✗ the value of the parameter 'otp' may be secret")

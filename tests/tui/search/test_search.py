@@ -59,7 +59,7 @@ async def test_the_list_narrows_after_a_pause_and_escape_brings_it_back(
     shop = fill(engine)
     monkeypatch.setattr(filter_line, "_PAUSE_SECONDS", 0.001)
     async with running(path, clock) as pilot:
-        await pilot.press("4", "space")
+        await pilot.press("5", "space")
         before = table(pilot).keys, table(pilot).key
         await pilot.press("slash", *"crm")
         await until(pilot, lambda: table(pilot).keys == (shop.backed_off,))
@@ -75,7 +75,7 @@ async def test_an_unfinished_term_keeps_the_previous_result(
 ) -> None:
     fill(engine)
     async with running(path, clock) as pilot:
-        await pilot.press("4", "slash", *"send ")
+        await pilot.press("5", "slash", *"send ")
         for more in ("", "na", "me:", "send_r"):
             await pilot.press(*more)
             await pause(pilot)
@@ -94,7 +94,7 @@ async def test_an_unfinished_term_keeps_the_previous_result(
 @pytest.mark.usefixtures("keys")
 async def test_a_state_key_is_found_without_knowing_its_namespace(path: Address, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("6", "slash", *"SYNC", "enter")
+        await pilot.press("7", "slash", *"SYNC", "enter")
         assert ["zones", "last_sync"] in [line.split()[:2] for line in text(pilot).splitlines()]
         assert "billing" not in text(pilot)
         await pilot.press("escape")
@@ -112,7 +112,7 @@ async def test_all_that_match_are_deleted_only_in_the_namespace_that_the_search_
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("6", "G", "slash", *"cursor", "enter")
+        await pilot.press("7", "G", "slash", *"cursor", "enter")
         assert [row.namespace for row in table(pilot).records.values()] == ["zones", "feeds"]
         await pilot.press("asterisk")
         await says(pilot, "* all keys of zones with 'cursor'")
@@ -127,7 +127,7 @@ async def test_a_search_that_is_given_up_moves_no_marks_to_another_namespace(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("6", "G", "slash", *"cursor", "enter", "j", "asterisk")
+        await pilot.press("7", "G", "slash", *"cursor", "enter", "j", "asterisk")
         await says(pilot, "* all keys of feeds with 'cursor'")
         await pilot.press("slash", "x")
         view(pilot).query_one(FilterBox).narrow()
@@ -200,7 +200,7 @@ async def test_the_help_begins_with_the_keys_of_the_view_and_finds_requeue(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("2", "question_mark")
+        await pilot.press("3", "question_mark")
         own, _, _ = in_dialog(pilot).partition("What it shows")
         assert own.startswith("Keys in Leases")
         assert all(f"{ACTIONS[name].hotkey} {ACTIONS[name].label}" in own for name in ("extend", "release"))

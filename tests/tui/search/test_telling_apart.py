@@ -26,7 +26,7 @@ async def test_rows_show_the_parameters_that_differ_and_no_secret(
         engine.spawn_task(name="import_row", params={"file": "a.csv", "password": f"s3cret{row}", "row": row})
         engine.spawn_task(name="synchronise_customer_accounts", params={"customer_id": 1000 + row})
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "import_row row=17", "import_row row=18", "…id=1017", "✗ failed ✓")
         assert "a.csv" not in text(pilot)
         assert "s3cret" not in text(pilot)
@@ -55,7 +55,7 @@ async def test_lists_of_runs_show_the_parameters_that_differ_and_explain_a_mista
 ) -> None:
     fill_lists(engine)
     async with running(path, clock, size=(80, 24)) as pilot:
-        for key, name in (("2", "runs"), ("3", "sleeps"), ("8", "waits"), ("7", None)):
+        for key, name in (("3", "runs"), ("4", "sleeps"), ("4", "waits"), ("6", None)):
             await pilot.press(key)
             if name:
                 await says(pilot, f"{name} row=17", f"{name} row=18")
@@ -102,7 +102,7 @@ async def test_a_value_that_the_key_or_the_event_has_is_not_repeated(
         task = claim(engine)
         park(engine, task, f"paid:{order}", step="go")
     async with running(path, clock, size=(80, 24)) as pilot:
-        for key, shown in (("3", "paid:ord_17"), ("4", "charge:ord_17"), ("8", "paid:ord_17")):
+        for key, shown in (("4", "paid:ord_17"), ("5", "charge:ord_17"), ("4", "paid:ord_17")):
             await pilot.press(key)
             await says(pilot, shown)
             # The page below the list and the status line name the task in full.

@@ -184,7 +184,7 @@ def test_a_terminal_with_sixteen_colours_uses_its_own(path: Address) -> None:
     terminal = Terminal("-m", "dura_tui", path, environment={"TERM": "xterm-16color", "COLORTERM": ""})
     try:
         wait_until(lambda: "charge_order" in terminal.shown().text)
-        terminal.press("4")
+        terminal.press("5")
         wait_until(lambda: "✗ failed" in terminal.shown().text)
         told = {int(number or 0) for style in terminal.shown().styles for number in style.split(";")}
         assert {31, 32, 33, 35, 36} <= told, "red, green, yellow, magenta and cyan"

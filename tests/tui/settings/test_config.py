@@ -214,7 +214,7 @@ async def test_changed_keys_act_and_are_shown_everywhere(
     fill(engine)
     settings = parse("[keys]\ntasks = 'f4'\nfreeze = 'f3'\ndown = 'J'\nhelp = 'f1'", "c")
     async with running(path, clock, size=(130, 24), settings=settings) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await pilot.pause()
         assert view(pilot).id == "overview"
         await pilot.press("f4")
@@ -242,7 +242,7 @@ async def test_the_help_of_each_view_names_the_keys_as_they_are(
     fill(engine)
     settings = parse("[keys]\nother-way = 'f6'\nwake = 'f7'", "c")
     async with running(path, clock, size=(130, 50), settings=settings) as pilot:
-        await pilot.press("7", "question_mark")
+        await pilot.press("6", "question_mark")
         await says(pilot, "f6  switches between grouping by error")
-        await pilot.press("escape", "3", "question_mark")
+        await pilot.press("escape", "4", "question_mark")
         await says(pilot, "f7  wakes a task that is delayed")

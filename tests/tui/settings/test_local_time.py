@@ -79,7 +79,7 @@ async def test_one_key_switches_every_time_to_utc_even_on_a_frozen_screen(
     live_in(BERLIN)
     shop = fill(engine)
     async with running(path, clock, size=(120, 40)) as pilot:
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         await pilot.press("enter")
         await says(pilot, "● live  01:00:00 CET", "AT (CET)")
         assert "00:00:00" not in text(pilot)
@@ -97,7 +97,7 @@ async def test_the_setting_begins_in_utc_and_a_typed_time_is_in_the_zone_that_is
     event = ask(engine, started(engine, name="ship", params=None), "When?", form)
     async with running(path, clock, settings=parse("utc = true", "config.toml")) as pilot:
         await says(pilot, "00:00:00 UTC")
-        await go_to(pilot, "8", event)
+        await go_to(pilot, "4", event)
         await pilot.press("U", "enter")
         await says(pilot, "When?")
         pilot.app.screen.focused.insert_text_at_cursor("2026-07-01 9:30")  # type: ignore[union-attr]

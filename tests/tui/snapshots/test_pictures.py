@@ -56,43 +56,43 @@ _WAITING: Final = "◐ sleeping charge_order"
 
 VIEWS: Final = (
     *(Scene(view.name, view.key, wide=True) for view in VIEW_SPECS if view.name != "schedules"),
-    Scene("failures-by-step", "7 t"),
-    Scene("detail", "4", _FAILED, "enter", wide=True),
+    Scene("failures-by-step", "6 t"),
+    Scene("detail", "5", _FAILED, "enter", wide=True),
     Scene("timeline", "t", wide=True),
     Scene("timeline-latest", "t"),
     Scene("detail-waiting", "t escape", _WAITING, "enter"),
     Scene("timeline-waiting", "t"),
-    Scene("detail-running", "2", "import_catalog", "enter t t", wide=True),
-    Scene("filtered", "4 slash n a m e : i m * enter"),
+    Scene("detail-running", "3", "import_catalog", "enter t t", wide=True),
+    Scene("filtered", "5 slash n a m e : i m * enter"),
     Scene("marked", "escape space space"),
-    Scene("all-marked", "3 asterisk"),
-    Scene("state-found", "u 6 slash c u r enter"),
+    Scene("all-marked", "4 asterisk"),
+    Scene("state-found", "u 7 slash c u r enter"),
 )
 DIALOGS: Final = (
     Scene("emit", "e"),
     Scene("cleanup", "escape C"),
     Scene("views", "escape v"),
     Scene("jump", "escape colon 0 1 9 c a c"),
-    Scene("sort", "escape 4 s"),
+    Scene("sort", "escape 5 s"),
     Scene("saved", "escape f"),
     Scene("requeue", "escape", _FAILED, "R"),
     Scene("reading", "escape enter", "attempt 2 ValueError", "enter"),
     Scene("filter", "escape escape slash n a m e :"),
     Scene("filter-refused", "x space s t a t e : y enter"),
-    Scene("help", "escape 2 question_mark"),
+    Scene("help", "escape 3 question_mark"),
     Scene("extend", "escape", "import_catalog", "x"),
     Scene("cancel", "escape c"),
     Scene("sorted", "escape s 2"),
-    Scene("wake", "3", "retrying", "w"),
+    Scene("wake", "4", "retrying", "w"),
     Scene("many-woken", "escape asterisk w"),
-    Scene("answer", "escape u 8", "ord_18", "e"),
+    Scene("answer", "escape u 4", "ord_18", "e"),
     Scene("answer-asked", '" a d a " ctrl+s'),
-    Scene("many-requeued", "escape escape 7", "ValueError", "R"),
-    Scene("delete", "escape 6", "shop", "tab D"),
+    Scene("many-requeued", "escape escape 6", "ValueError", "R"),
+    Scene("delete", "escape 7", "shop", "tab D"),
     Scene("set", "escape E"),
 )
 QUESTIONS: Final = (
-    Scene("questions", "8"),
+    Scene("questions", "4"),
     Scene("question", "", "Refund", "enter"),
     Scene("question-answered", "n enter"),
     Scene("question-form", "escape escape", "hotel", "enter"),
@@ -101,34 +101,34 @@ QUESTIONS: Final = (
 )
 SCHEDULES: Final = (Scene("schedules", "h"), Scene("run-now", "N"))
 STEPS: Final = (
-    Scene("sleeping-retries", "3"),
+    Scene("sleeping-retries", "4"),
     Scene("detail-throttled", "", "sync_contacts", "enter"),
-    Scene("detail-abandoned", "escape 4", "ship_order", "enter"),
+    Scene("detail-abandoned", "escape 5", "ship_order", "enter"),
     Scene("requeue-abandoned", "R"),
 )
 POOLS: Final = (
-    Scene("detail-held-up", "4", "import_prices", "enter"),
+    Scene("detail-held-up", "5", "import_prices", "enter"),
     Scene("start-task", "escape o"),
     Scene("start-task-form", "p r i enter"),
 )
-CHATS: Final = (Scene("conversation", "4", "chat", "enter t t t"), Scene("send", "m H i"))
+CHATS: Final = (Scene("conversation", "5", "chat", "enter t t t"), Scene("send", "m H i"))
 HISTORY: Final = (
     Scene("history", "", history="send_receipt", wide=True),
     Scene("history-week", "t t b b", wide=True),
     Scene("history-none", "", history="remind"),
 )
 RETRIES: Final = (
-    Scene("detail-retries", "4", "book_journey", "enter", wide=True),
+    Scene("detail-retries", "5", "book_journey", "enter", wide=True),
     Scene("set-result", "H 7"),
     Scene("timeline-retries", "escape t t", wide=True),
 )
-UNDO: Final = (Scene("undo-question", "4", "pay_order", "i"),)
+UNDO: Final = (Scene("undo-question", "5", "pay_order", "i"),)
 LONG_NAMES: Final = (
-    *(Scene(f"long-{view.name}", view.key, wide=True) for view in VIEW_SPECS if view.key in "1234680"),
-    Scene("long-detail", "4", "acme", "enter", wide=True),
-    Scene("long-requeue", "escape 7 R", wide=True),
+    *(Scene(f"long-{view.name}", view.key, wide=True) for view in VIEW_SPECS if view.key in "123457"),
+    Scene("long-detail", "5", "acme", "enter", wide=True),
+    Scene("long-requeue", "escape 6 R", wide=True),
 )
-EMPTY: Final = (Scene("empty", ""), Scene("empty-tasks", "4"))
+EMPTY: Final = (Scene("empty", ""), Scene("empty-tasks", "5"))
 _TOURS: Final = {
     "retries": RETRIES,
     "history": HISTORY,

@@ -344,8 +344,8 @@ def runs_shown(pilot: Screen) -> tuple[str | None, ...]:
 
 
 def header(pilot: Screen) -> str:
-    """Both rows of the tabs, as one line."""
-    return "  ".join(text(pilot).splitlines()[1:3]) + "  "
+    """The line of tabs."""
+    return text(pilot).splitlines()[1] + "  "
 
 
 def rows_shown(pilot: Screen) -> int:
@@ -369,6 +369,6 @@ async def type_over(pilot: Screen, value: str) -> None:
 
 
 async def open_task(pilot: Screen, task_id: str) -> None:
-    await go_to(pilot, "4", task_id)
+    await go_to(pilot, "5", task_id)
     await pilot.press("enter")
     await says(pilot, "TOOK", "esc back")

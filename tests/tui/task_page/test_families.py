@@ -132,7 +132,7 @@ async def test_keys_lead_to_a_child_and_back_and_act_on_the_one_under_the_cursor
 ) -> None:
     [failed] = store.pages("failed")
     async with running(store.path, clock) as pilot:
-        await go_to(pilot, "4", store.parent)
+        await go_to(pilot, "5", store.parent)
         await pilot.press("enter")
         await press_on(pilot, f"task\0{failed}", "enter")
         await says(pilot, "child of nightly", "PARENT")
@@ -148,7 +148,7 @@ async def test_a_plan_names_a_descendant_and_hides_its_secrets(store: Store, clo
     (done,), (left,) = rows(store.path, "SELECT task_id FROM tasks WHERE parent_id = ?", parent)
     app.engine.cancel_task(done)
     async with running(store.path, clock) as pilot:
-        await go_to(pilot, "4", parent)
+        await go_to(pilot, "5", parent)
         await pilot.press("c")
         await says(pilot, "The descendant picture", f"{MARK} {left[-8:]} will")
 
@@ -157,7 +157,7 @@ async def test_each_of_several_questions_is_answered_on_its_line(store: Store, c
     handle = contract.spawn(True)
     store.sandbox.drain()
     async with running(store.path, clock) as pilot:
-        await go_to(pilot, "4", handle.task_id)
+        await go_to(pilot, "5", handle.task_id)
         await pilot.press("enter")
         await says(pilot, "waits for 2 answers", "round 1", "restarted")
         await press_on(pilot, "step\0finance", "enter", "n", "enter", "y")

@@ -45,7 +45,7 @@ async def test_a_failed_task_opens_on_its_error_and_the_line_that_raised_it(
 ) -> None:
     task_id = fail(engine, "KeyError", done=("fetch",))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("enter")
         await says(pilot, "✗ KeyError: no price", "imports.py:41 in parse", 'int(row["price"])')
         await says(pilot, "before step parse finished   attempt 1 of 1", "enter traceback")
@@ -64,12 +64,12 @@ async def test_a_group_of_failures_opens_on_exactly_its_tasks(
         engine.fail_run(run_id=begin(engine, "plain").run_id, reason={"message": "KeyError: no"})
     async with running(path, clock) as pilot:
         for layout in ((), ("t",)):
-            await pilot.press("7", *layout)
+            await pilot.press("6", *layout)
             await until(pilot, lambda: table(pilot).row_count > 2)
             groups = {key: row.record.tasks for key, row in table(pilot).rows.items() if row.record.tasks > 1}
             assert len(groups) >= 3 - len(layout)
             for key, tasks in groups.items():
-                await go_to(pilot, "7", key)
+                await go_to(pilot, "6", key)
                 await pilot.press("enter")
                 if key != "no type":
                     await says(pilot, f"1 to {tasks}   filter state:failed")
@@ -80,7 +80,7 @@ async def test_a_step_that_failed_is_repeated_and_not_kept(
 ) -> None:
     task_id = fail_in_step(engine, path, finished="fetch", failed="parse")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await until(pilot, lambda: "keeping the finished step 'fetch', and retry 'parse'" in in_dialog(pilot))
 
@@ -92,9 +92,9 @@ async def test_progress_has_numbers_a_rate_and_the_time_that_is_left(
     clock.advance(10)
     note(engine, task, done=1000)
     async with running(path, clock, size=(120, 24)) as pilot:
-        await pilot.press("2")
+        await pilot.press("3")
         await says(pilot, "STEP", "load", "33%")
-        await go_to(pilot, "4", task.task_id)
+        await go_to(pilot, "5", task.task_id)
         await says(pilot, "33%")
         await pilot.press("enter")
         await says(pilot, "1,000 of 3,000  33%   100/s   20s left   reading prices")
@@ -111,7 +111,7 @@ async def test_a_log_follows_until_somebody_scrolls_up(
     task = begin(engine)
     note(engine, task, "".join(f"line {number}\n" for number in range(60)))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task.task_id)
+        await go_to(pilot, "5", task.task_id)
         await pilot.press("enter")
         await says(pilot, "line 59", "t log")
         note(engine, task, "line 60\n")
@@ -136,7 +136,7 @@ async def test_a_log_goes_on_where_the_store_has_cut_its_beginning(
     task = begin(engine)
     note(engine, task, "".join(f"row {number:05} was read\n" for number in range(900)))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task.task_id)
+        await go_to(pilot, "5", task.task_id)
         await pilot.press("enter")
         await says(pilot, "row 00899")
         note(engine, task, "".join(f"row {number:05} was read\n" for number in range(900, 1100)))
@@ -154,7 +154,7 @@ async def test_a_task_that_says_nothing_has_no_line_for_it(
 ) -> None:
     task = begin(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task.task_id)
+        await go_to(pilot, "5", task.task_id)
         await pilot.press("enter")
         await says(pilot, "params", "t timeline")
         shown = {part.id for part in view(pilot).query("#error, #progress, #log") if part.display}

@@ -30,7 +30,7 @@ async def test_the_dialog_warns_of_a_late_cancellation_and_the_page_names_what_w
 ) -> None:
     task_id = parcel_of(orders := Orders(path, engine), is_lost=False)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("enter")
         await says(pilot, "ship")
         await pilot.press("c")
@@ -47,7 +47,7 @@ async def test_the_dialog_of_the_question_names_the_step_in_doubt(
 ) -> None:
     task_id = parcel_of(Orders(path, engine), is_lost=True)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await says(pilot, "resume or undo?")
         await pilot.press("R")
         await says(pilot, "Resume or undo parcel", "Has 'ship' happened?", "fail: run the undo steps")
@@ -59,7 +59,7 @@ async def test_an_answer_to_many_leaves_out_a_task_in_doubt(
     task_id = parcel_of(orders := Orders(path, engine), is_lost=True)
     orders.run(2, ConnectionError("no reply"))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "7", "ConnectionError")
+        await go_to(pilot, "6", "ConnectionError")
         await pilot.press("R")
         await says(pilot, "Resumes 2 tasks", "1 whose irreversible step")
         await pilot.press("down", "2", "y")
@@ -95,10 +95,10 @@ async def test_a_cancelled_task_is_acknowledged_only_if_it_has_left_work(
     task_id = cancelled_after_shipping(path, engine)
     engine.cancel_task(other := engine.spawn_task(name="report", params=None).task_id)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", other)
+        await go_to(pilot, "5", other)
         await pilot.press("K")
         await says(pilot, "only a failed task can be acknowledged")
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("enter")
         await says(pilot, "undo skipped")
         await pilot.press("K")
@@ -108,7 +108,7 @@ async def test_a_cancelled_task_is_acknowledged_only_if_it_has_left_work(
     assert not engine.acknowledge_task(task_id)
 
 
-@pytest.mark.parametrize("keys", [["7"], ["4", "asterisk"]], ids=["a group", "all"])
+@pytest.mark.parametrize("keys", [["6"], ["5", "asterisk"]], ids=["a group", "all"])
 async def test_acknowledging_failures_warns_of_the_work_that_they_have_left(path, engine, clock, keys):
     app = Dura(path)
     app.use(engine)

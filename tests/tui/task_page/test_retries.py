@@ -99,9 +99,9 @@ async def test_a_round_is_not_called_an_attempt(
 ) -> None:
     task_id = restarted(engine, clock)
     async with running(path, clock, size=(120, 50)) as pilot:
-        await pilot.press("3")
+        await pilot.press("4")
         await says(pilot, "round 3")
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await says(pilot, "round 3")
         await pilot.press("enter")
         await says(pilot, "round 3   attempt 2", "ROUNDS", "✓ round 1", "◐ round 3, attempt 2")

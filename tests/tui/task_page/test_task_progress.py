@@ -26,7 +26,7 @@ async def test_the_latest_step_is_followed_until_the_cursor_moves_and_again_from
     task = claim(engine)
     finish(engine, task, *range(done))
     async with running(path, clock, size=(80, 24)) as pilot:
-        await go_to(pilot, "4", task.task_id)
+        await go_to(pilot, "5", task.task_id)
         await says(pilot, f"✓ chunk {done - 1}")
         finish(engine, task, done)
         await says(pilot, f"✓ chunk {done}")
@@ -62,7 +62,7 @@ async def test_the_running_step_of_a_long_task_is_visible_without_a_key(path, en
     with app.workers(1):
         try:
             async with running(path, clock, size=(80, 24)) as pilot:
-                await pilot.press("4")
+                await pilot.press("5")
                 await says(pilot, "✓ chunk 29", "▶ chunk 30")
         finally:
             may_end.set()

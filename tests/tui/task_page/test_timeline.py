@@ -180,7 +180,7 @@ async def test_the_detail_draws_the_task_then_its_latest_attempt_then_the_facts(
         if held.task_id == shop.failed:
             break
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         await pilot.press("enter")
         await says(pilot, "✓ load", "t timeline")
         await pilot.press("t")

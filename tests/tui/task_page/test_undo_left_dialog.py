@@ -15,9 +15,9 @@ async def test_the_dialog_names_the_undo_steps_and_acknowledges(path, engine, cl
     async with running(path, clock) as pilot:
         await says(pilot, "not undone completely", "K acknowledge")
         if place == "task":
-            await go_to(pilot, "4", task_id)
+            await go_to(pilot, "5", task_id)
         elif place == "failures":
-            await pilot.press("7")
+            await pilot.press("6")
         await pilot.press("K")
         await says(pilot, "`undo_left` warning for 1 task", "'refund'", "'release'")
         await pilot.press("y")

@@ -76,7 +76,7 @@ async def test_a_file_is_told_by_its_path(
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     shop = fill(engine)
     async with running(path, clock, size=(160, 30), settings=Settings(clipboard="file")) as pilot:
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         await pilot.press("y")
         await says(pilot, "written to", os.path.join("dura-tui", "copied.txt"))
         assert (tmp_path / "dura-tui" / "copied.txt").read_text() == shop.failed
@@ -89,7 +89,7 @@ async def test_a_copied_value_is_json_of_the_stored_one(
     value = [odd_value(chance, 1) for _ in range(60)]
     engine.set_state(namespace="feeds", key="odd", value=value)
     async with running(path, clock, size=(160, 30)) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "odd")
         await pilot.press("enter", "enter", "y")
         copied = monitor(pilot).clipboard
@@ -104,7 +104,7 @@ def test_a_copied_id_reaches_the_terminal(path: Address) -> None:
     terminal = Terminal("-m", "dura_tui", path, "--no-mouse")
     try:
         wait_until(lambda: "charge_order" in terminal.shown().text)
-        terminal.press("4")
+        terminal.press("5")
         wait_until(
             lambda: (
                 f"charge_order  {task.task_id[-8:]}" in terminal.shown().text

@@ -38,7 +38,7 @@ async def test_the_monitor_can_end_while_a_dialog_opens(path, engine, clock, mon
         return compose(widget)
 
     async with running(path, clock) as pilot:
-        await (pilot.press("8") if key == "i" else go_to(pilot, "4", failed))
+        await (pilot.press("4") if key == "i" else go_to(pilot, "5", failed))
         monkeypatch.setattr(part, "compose", exit_and_compose)
         pilot.app.simulate_key(key)
         await until(pilot, lambda: isinstance(pilot.app.screen, Dialog) and pilot.app.screen.is_mounted)

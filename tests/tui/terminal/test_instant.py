@@ -40,7 +40,7 @@ async def test_a_held_key_neither_reads_nor_draws_the_page_which_follows_once_th
     # Only the keys may cause work: no second passes, the store is not polled, and the test says when the keys rest.
     monkeypatch.setattr(DuraApp, "tick", lambda _: None)
     async with running(path, clock, size=(200, 50)) as pilot:
-        await pilot.press("p", "4")
+        await pilot.press("p", "5")
         app = monitor(pilot)
         monkeypatch.setattr(panes, "_FOLLOW_SECONDS", 3600.0)
         for kind, method in ((DetailView, "draw"), (TextualScreen, "_refresh_layout"), (Table, "cells")):

@@ -106,7 +106,7 @@ def test_drawing_differences_shows_what_drawing_everything_shows(engine: Durable
     wait_until(lambda: "esc back" in terminal.shown().text)
     terminal.press("\x1b")
     wait_until(lambda: "esc back" not in terminal.shown().text)
-    terminal.press("6")
+    terminal.press("7")
     wait_until(lambda: "feeds" in terminal.shown().text)
     comes_to_write(terminal, looks, lambda written, _: written == b"")
     before = terminal.shown().text
@@ -139,7 +139,7 @@ async def test_a_tick_draws_the_countdowns_and_no_other_word(
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.pending)
+        await go_to(pilot, "5", shop.pending)
         rows = table(pilot)
         drawn: list[Region] = []
         refresh = rows.refresh

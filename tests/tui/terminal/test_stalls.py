@@ -35,7 +35,7 @@ async def test_a_view_is_drawn_and_the_page_follows_the_cursor(
     older, _ = [engine.spawn_task(name="send", params=number).task_id for number in range(2)]
     async with running(path, clock, size=(200, 50)) as pilot:
         stall_each_timer(monkeypatch)
-        await pilot.press("4", "j")
+        await pilot.press("5", "j")
         assert table(pilot).key == older
         await says(pilot, f"send 0 {short_id(older)}   ")
 

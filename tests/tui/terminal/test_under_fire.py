@@ -100,7 +100,7 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     # The lease of a worker that lives, then of one that is gone, then one that has run out.
     terminal.says("Overview", "● live")
     victim = start_pool("slow")
-    terminal.press("2")
+    terminal.press("3")
     terminal.says("hold", f":{victim.pid}:", "● running")
     assert "gone" not in terminal.shown()
     victim.send_signal(signal.SIGKILL)
@@ -121,7 +121,7 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     start_pool("default")
     terminal.press("Escape")
     terminal.says("No leases")
-    terminal.press("8")
+    terminal.press("4")
     terminal.says("approved:ord_1", "order")
     terminal.press("e")
     terminal.says("Emit an event", "Wakes 1 run")
@@ -136,7 +136,7 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     wait_until(lambda: live.get_task(broken).state == "failed")
     (tmp_path / "mended").touch()
     # A digit right after `y` would be taken for the rest of a text.
-    terminal.press("Down", "4", "/", "state:failed", "Enter")
+    terminal.press("Down", "5", "/", "state:failed", "Enter")
     terminal.says("filter state:failed", "fragile", "1 to 1 of 1")
     terminal.press("R")
     terminal.says("Requeue fragile?", "other ways")
@@ -154,5 +154,5 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     assert live.check() == ()
     terminal.start_again()
     terminal.says("Overview", "● live")
-    terminal.press("4")
+    terminal.press("5")
     terminal.says("1 to 3 of 3", "✓ completed")

@@ -15,7 +15,7 @@ from dura.base.reserved_names import WaitKind
 from dura.base.states import SleepCause, State
 from dura.base.text.display import of_limit, printable
 from dura.monitor.format.format_values import NOTHING, ago, ago_at_most, bar, compact, countdown
-from dura.records import Lease, TaskRow
+from dura.records import Lease, Sleeper, TaskRow
 
 Cell = tuple[tuple[str, str], ...]
 """A sequence of (text, style) pairs. The text must already be free of control characters."""
@@ -23,19 +23,31 @@ Cell = tuple[tuple[str, str], ...]
 EMPTY: Final[Cell] = ()
 FAINT: Final = "bright_black"
 ALARM: Final = "bold red"
+TITLE: Final = "bold bright_white"
+
+RETRYING: Final = "retrying"
+NEEDS_YOU: Final = "needs you"
+BLOCKED: Final = "blocked"
+"""The words that tell apart the tasks whose stored state is `sleeping`. See `shown_state`."""
 
 GLYPHS: Final[dict[str, str]] = {
     State.PENDING: "○",
     State.RUNNING: "●",
     State.SLEEPING: "◐",
+    RETRYING: "↻",
+    NEEDS_YOU: "?",
+    BLOCKED: "■",
     State.COMPLETED: "✓",
     State.FAILED: "✗",
     State.CANCELLED: "⊘",
 }
 STYLES: Final[dict[str, str]] = {
-    State.PENDING: "yellow",
+    State.PENDING: "",
     State.RUNNING: "blue",
     State.SLEEPING: "magenta",
+    RETRYING: "yellow",
+    NEEDS_YOU: "bold yellow",
+    BLOCKED: "bold red",
     State.COMPLETED: "green",
     State.FAILED: "red",
     State.CANCELLED: FAINT,
@@ -81,18 +93,41 @@ def plain(pieces: Cell) -> str:
     return "".join(piece for piece, _ in pieces)
 
 
+def state_word(name: str) -> str:
+    """Return the word that people read for a state, which is `ready` for the stored state `pending`."""
+    return "ready" if name == State.PENDING else printable(name)
+
+
 def state(name: str) -> Cell:
-    """A state by glyph and word, for example `● running`."""
-    return cell(f"{GLYPHS.get(name, '·')} {printable(name)}", STYLES.get(name, ""))
+    """Show a stored state, or a result of `shown_state`, by glyph and word, for example `● running`."""
+    return cell(f"{GLYPHS.get(name, '·')} {state_word(name)}", STYLES.get(name, ""))
+
+
+def sign(name: str) -> Cell:
+    """Show a stored state, or a result of `shown_state`, by its glyph and a space, to stand before a name."""
+    return cell(f"{GLYPHS.get(name, '·')} ", STYLES.get(name, ""))
+
+
+def shown_state(task: TaskRow | Sleeper) -> str:
+    """Return a task's stored state, or `RETRYING`, `NEEDS_YOU` or `BLOCKED` if that says why it sleeps.
+
+    A task is blocked if no worker's code can run it. The result is a key of `GLYPHS` and `STYLES`.
+    """
+    if isinstance(task, TaskRow) and task.state != State.SLEEPING:
+        return task.state
+    cause, kind = task.cause if isinstance(task, Sleeper) else task.sleep_cause, task.activity.wait_kind
+    if cause == SleepCause.DEFERRED:
+        return BLOCKED
+    if WaitKind.ANSWER in (kind, task.remaining and task.remaining.kind):
+        return NEEDS_YOU
+    return RETRYING if cause == SleepCause.BACKOFF and kind != WaitKind.RATE else State.SLEEPING
 
 
 def task_state(task: TaskRow) -> Cell:
-    """A task's state. A task that waits to be tried again is `retrying`, and one that a requeue replaced says so."""
+    """Show a task's `shown_state`, or that a requeue has replaced the task."""
     if task.replaced_by or task.activity.is_replaced:
         return cell("⊘ replaced", FAINT)
-    if task.sleep_cause == SleepCause.BACKOFF and task.activity.wait_kind != WaitKind.RATE:
-        return cell(f"{CAUSE_GLYPHS[SleepCause.BACKOFF]} retrying", STYLES[State.SLEEPING])
-    return state(task.state)
+    return state(shown_state(task))
 
 
 def presence(name: str) -> Cell:
@@ -159,23 +194,12 @@ def draining_bar(
 
 
 def progress(task: TaskRow, width: int = 6, *, thin: bool = False) -> Cell:
-    """Show a task's finished steps: `2/5` with a declared total, `2 of ~5` with an estimate, or else `2 done`.
-
-    A declared total gets a progress bar that is `width` columns wide. An estimate gets one only if `thin` is
-    set.
-    """
+    """Show a task's finished steps: `2/5` after a bar of `width` cells if it declares them, or else `2 done`."""
     done, total = task.steps_done, task.steps_total
-    if task.state == State.COMPLETED:
+    if task.state == State.COMPLETED or not (total and task.steps_declared):
         return cell(f"{done} done" if done else NOTHING, FAINT)
-    # An estimate of one step says nothing that the task's state does not say.
-    if not total or (not task.steps_declared and (total <= max(done, 1) or task.activity.steps_vary)):
-        return cell(f"{done} done", "") if done else cell(NOTHING, FAINT)
     meter = progress_bar(done, total, width, STYLES.get(task.state, "blue"), thin=thin)
-    if task.steps_declared:
-        return (*meter, (f" {done}/{total}", ""))
-    # The total is only an estimate, based on completed tasks with the same name.
-    estimate = ((str(done), ""), (f" of ~{total}", FAINT))
-    return (*meter, (" ", ""), *estimate) if thin else estimate
+    return (*meter, (f" {done}/{total}", ""))
 
 
 def attempts(value: int, limit: int | None, round_number: int = 1) -> Cell:

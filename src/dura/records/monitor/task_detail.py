@@ -285,8 +285,6 @@ class Activity:
     """If the task waits to try a step or its own code again, the next attempt and how many are allowed."""
     undone: int = 0
     """How many of `TaskRow.steps_done` are undo steps."""
-    steps_vary: bool = False
-    """Whether completed tasks of its name differ so widely that an estimated `steps_total` would mislead."""
     is_outdated: bool = False
     """Whether a later task has taken over this task's idempotency key, so that a bulk requeue skips it.
 

@@ -176,7 +176,7 @@ async def test_the_screen_outlives_a_restart_and_never_shows_the_password(
     with closing(DurableEngine(address, clock=clock)) as engine:
         shop = fill(engine)
     async with running(as_ann(address), clock, size=(200, 50)) as pilot:
-        await pilot.press("9")
+        await pilot.press("3")
         await says(pilot, f" on {primary.folder}:5432", "PostgreSQL")
         shown = text(pilot)
         await pilot.press("1")
@@ -185,7 +185,7 @@ async def test_the_screen_outlives_a_restart_and_never_shows_the_password(
         shown += text(pilot)
         primary.start()
         await says(pilot, "● live")
-        await go_to(pilot, "4", shop.pending)
+        await go_to(pilot, "5", shop.pending)
         await pilot.press("c")
         await says(pilot, "Cancel send_receipt ann?")
         shown += text(pilot)
@@ -218,7 +218,7 @@ async def test_a_replica_is_read_on_request_and_actions_go_to_the_primary(
             await says(pilot, "on a replica, lag ")
             rows(replica.url, "SELECT pg_wal_replay_pause()")
             wait_until(lambda: rows(replica.url, "SELECT pg_get_wal_replay_pause_state()") == [("paused",)])
-            await go_to(pilot, "4", shop.pending)
+            await go_to(pilot, "5", shop.pending)
             await pilot.press("c", "y")
             await until(pilot, lambda: engine.get_task(shop.pending).state == "cancelled")
             wait_until(lambda: min(server_of(each).lag_seconds or 0 for each in (both, reading)) > 0.5)

@@ -25,7 +25,7 @@ from tui.support.harness import fill, monitor, running, says
 
 pytestmark = pytest.mark.search
 
-DRIVEN: Final = sorted({"4", Random(SOAK_SEED).choice(VIEWS)}) if SOAK else ["4"]
+DRIVEN: Final = sorted({"5", Random(SOAK_SEED).choice(VIEWS)}) if SOAK else ["5"]
 """The views that are driven; each round of a soak draws one more. tests/tui/actions/confirming/test_read_only.py tries the actions on all of them."""
 
 

@@ -35,14 +35,14 @@ async def test_an_old_store_is_filtered_and_sorted_too(tmp_path: Path, clock: Ma
     path = tmp_path / "old.db"
     shutil.copyfile(RELEASE_1_3_0, path)
     async with running(path, clock, size=(160, 40)) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await until(pilot, lambda: len(names(pilot)) > 5)
         everything = len(names(pilot))
         await type_filter(pilot, "state:completed")
         await until(pilot, lambda: 0 < len(names(pilot)) < everything)
         view(pilot).set_sort("-name")
         await until(pilot, lambda: names(pilot) == sorted(names(pilot), reverse=True))
-        for key in ("2", "3", "7", "8"):
+        for key in ("3", "4", "6", "4"):
             await pilot.press(key)
             await type_filter(pilot, "name:*o* age>1s")
             await says(pilot, "filter name:*o* age>1s")
@@ -52,7 +52,7 @@ async def test_an_old_store_is_filtered_and_sorted_too(tmp_path: Path, clock: Ma
 async def test_a_file_that_vanishes_and_comes_back(still: Path, clock: ManualClock) -> None:
     kept = still.with_suffix(".kept")
     async with running(still, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "1 to 8 of 8", "● live")
         shutil.move(still, kept)
         await says(pilot, "✗ stale", "no such file", "Trying again.")
@@ -72,7 +72,7 @@ async def test_a_file_that_is_replaced_by_another_store(
     engine.spawn_task(name="newcomer", params=None)
     engine.close()
     async with running(still, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "1 to 8 of 8")
         other.replace(still)
         await says(pilot, "1 to 1 of 1", "newcomer", "● live")
@@ -106,7 +106,7 @@ async def test_a_store_that_is_locked_is_waited_for(still: Path, clock: ManualCl
 @pytest.mark.posix(reason="Windows removes, moves and replaces no file that is open")
 async def test_an_action_on_a_vanished_file_fails_with_a_reason(still: Path, clock: ManualClock) -> None:
     async with running(still, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "1 to 8 of 8", "pending")
         await pilot.press("p")
         still.rename(still.with_suffix(".kept"))
@@ -123,7 +123,7 @@ async def test_on_a_store_of_1_3_0_every_action_is_refused_before_its_dialog_wit
     shutil.copyfile(RELEASE_1_3_0, path)
     before = dump(path)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await until(pilot, lambda: table(pilot).row_count > 0)
         for action in ACTIONS.values():
             monitor(pilot).main.action_act(action.name)

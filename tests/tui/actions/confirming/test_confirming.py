@@ -79,7 +79,7 @@ async def test_the_same_letter_twice_answers_and_so_do_the_sequences_with_enter(
     async with running(path, clock) as pilot:
         for keys, event in events.items():
             *first, last = keys.split()
-            await go_to(pilot, "8", event)
+            await go_to(pilot, "4", event)
             await pilot.press("i", *first)
             assert answers(path, event) == [], keys
             await pilot.press(last)
@@ -91,7 +91,7 @@ async def test_a_question_is_its_heading_and_a_text_with_a_double_letter_does_no
 ) -> None:
     event = question(engine, timeout=50, details={"amount": 1200, "reason": "damaged"})
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", event)
+        await go_to(pilot, "4", event)
         await pilot.press("i")
         await says(pilot, f"╭─ {REFUND} ─", "│  amount   1200", "│  reason   damaged", "expires in 50s")
         await tick(pilot, clock, 8)
@@ -112,7 +112,7 @@ async def test_a_question_says_that_it_is_no_longer_open_and_takes_no_answer(
     task = started(engine, name="refund", params=None)
     event = ask(engine, task, REFUND, {"type": "boolean"})
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", event)
+        await go_to(pilot, "4", event)
         await pilot.press("i")
         assert "no longer open" not in in_dialog(pilot)
         engine.answer_question(task_id=task.task_id, answer=True, actor="ann")
@@ -139,11 +139,11 @@ async def test_a_held_letter_or_a_pasted_text_answers_no_question_and_confirms_n
     shop = fill(engine)
     monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 1e-9)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.backed_off)
+        await go_to(pilot, "5", shop.backed_off)
         await at_once(pilot, "w", "enter", *"delay")
         await says(pilot, "Press y to wake.")
         await pilot.press("escape")
-        await go_to(pilot, "8", events[0])
+        await go_to(pilot, "4", events[0])
         await pilot.press("i")
         for pasted in ("lynn", "nnnnn", "yyyy", "nanny", "y"):
             await at_once(pilot, *pasted)
@@ -157,7 +157,7 @@ async def test_a_number_that_is_typed_after_the_last_field_replaces_the_one_befo
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.running)
+        await go_to(pilot, "5", shop.running)
         await at_once(pilot, *"x30", "enter", "enter", *"45", "enter", "y")
     assert str(run_of(path, shop.running)["claim_expires_at"]).startswith("2026-01-01T00:01:45")
 
@@ -170,7 +170,7 @@ async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(
     task = claim(engine, timeout_secs=20)
     claim(engine, timeout_secs=600)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "2", task.run_id)
+        await go_to(pilot, "3", task.run_id)
         await pilot.press("x")
         await says(pilot, "╭─ Extend the lease of export orders ─", "╰─ y extend · esc back · tab more ─")
         assert "The lease expires in 20s unless renewed" in in_dialog(pilot)
@@ -193,7 +193,7 @@ async def test_the_words_in_the_border_can_be_clicked_and_the_reason_appears_on_
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.backed_off)
+        await go_to(pilot, "5", shop.backed_off)
         await pilot.press("w", "tab")
         await says(pilot, "reason, for the audit")
         await click(pilot, "esc back")
@@ -218,7 +218,7 @@ async def test_a_bulk_action_without_refusals_closes_and_reports_in_the_status_l
         task_id = engine.spawn_task(name="sync", params=None).task_id
         engine.cancel_task(task_id)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("asterisk", "R")
         await says(pilot, "Type 6", "6 cancelled tasks")
         await pilot.press("enter", "enter", "6", "enter", "enter")
@@ -235,7 +235,7 @@ async def test_a_selected_row_has_one_legible_colour_and_a_refusal_the_red_of_th
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.running)
+        await go_to(pilot, "5", shop.running)
         for name in (*OURS, "solarized-dark", "solarized-light"):
             monitor(pilot).theme = name
             await pilot.press("v")
@@ -266,7 +266,7 @@ async def test_the_view_around_a_dialog_follows_the_terminal_and_the_status_line
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.backed_off)
+        await go_to(pilot, "5", shop.backed_off)
         await pilot.press("w")
         monitor(pilot).main.tell("news")
         await says(pilot, "✓ news", "Wake sync_crm")
@@ -281,7 +281,7 @@ async def test_a_dialog_shows_one_scrollbar_however_many_of_its_parts_scroll(
     form = {"enum": [f"colour {number}" for number in range(30)]}
     event = ask(engine, task, "Which?\n" * 30, form, details=dict.fromkeys(form["enum"], 1))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", event)
+        await go_to(pilot, "4", event)
         for key in ("i", "shift+tab", "r"):
             await pilot.press(key)
             screen = pilot.app.screen

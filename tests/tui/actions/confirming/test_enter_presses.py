@@ -47,16 +47,16 @@ async def test_no_number_of_enter_presses_does_an_action_or_closes_its_dialog(pa
     clock.advance(1)
     # The view and the row of each action, in an order that needs few moves.
     places = {
-        **dict.fromkeys(["spawn", "cleanup", "requeue", "acknowledge", "rerun"], ("4", shop.failed)),
-        **dict.fromkeys(["extend", "cancel", "release", "stack", "send"], ("4", shop.running)),
-        **dict.fromkeys(["wake", "reschedule"], ("4", shop.backed_off)),
-        "set-result": ("4", declined),
-        "emit": ("5", f"awaited\0{EVENT}"),
-        "answer": ("8", question),
+        **dict.fromkeys(["spawn", "cleanup", "requeue", "acknowledge", "rerun"], ("5", shop.failed)),
+        **dict.fromkeys(["extend", "cancel", "release", "stack", "send"], ("5", shop.running)),
+        **dict.fromkeys(["wake", "reschedule"], ("5", shop.backed_off)),
+        "set-result": ("5", declined),
+        "emit": ("8", f"awaited\0{EVENT}"),
+        "answer": ("4", question),
         "run-schedule": ("h", "nightly"),
-        "pause": ("0", "mail"),
-        "resume": ("0", "paused"),
-        "set": ("6", "namespace\0feeds"),
+        "pause": ("2", "mail"),
+        "resume": ("2", "paused"),
+        "set": ("7", "namespace\0feeds"),
         "delete": None,
     }
     assert places.keys() == ACTIONS.keys()

@@ -16,7 +16,7 @@ PLACES = {
 }
 """Where each key is pressed. `all` marks every row first, and `page` is the task's page."""
 
-NUMBERS = {"leases": "2", "sleeping": "3", "tasks": "4", "events": "5", "failures": "7", "approvals": "8"}
+NUMBERS = {"leases": "3", "sleeping": "4", "tasks": "5", "events": "8", "failures": "6", "approvals": "4"}
 
 
 @pytest.fixture

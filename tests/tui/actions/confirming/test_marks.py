@@ -64,7 +64,7 @@ async def test_marked_rows_are_acted_upon_and_no_others(
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", runs[0])
+        await go_to(pilot, "4", runs[0])
         await pilot.press("space", "j", "space")
         await says(pilot, "* 2 marked", "u unmark")
         assert stars(pilot) == 2
@@ -84,7 +84,7 @@ async def test_a_range_is_marked_from_the_last_mark_and_taken_away_again(
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", runs[1])
+        await go_to(pilot, "4", runs[1])
         await pilot.press("space", "j", "j", "V")
         await says(pilot, "* 4 marked")
         assert stars(pilot) == 4
@@ -105,7 +105,7 @@ async def test_marked_rows_that_moved_on_are_left_out_and_told_and_the_number_is
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", runs[0])
+        await go_to(pilot, "4", runs[0])
         await pilot.press("space", "space", "space")
         await says(pilot, "* 3 marked")
         engine.wake_task(many[0])
@@ -124,7 +124,7 @@ async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_presen
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", runs[0])
+        await go_to(pilot, "4", runs[0])
         await pilot.press("space", "space", "w")
         await says(pilot, "Type 2 to continue")
         engine.cancel_task(many[0])
@@ -152,7 +152,7 @@ async def test_all_that_match_are_all_pages_of_the_filter_and_no_more(
     monkeypatch.setattr(build_selection, "PAGE", 2)
     monkeypatch.setattr("dura_tui.views.simple_lists.PAGE", 2)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", many[-1])
+        await go_to(pilot, "5", many[-1])
         await pilot.press("slash", *"name:remind", "enter")
         await says(pilot, "1 to 2 of 4")
         await pilot.press("asterisk")
@@ -173,7 +173,7 @@ async def test_all_that_match_are_found_also_if_the_list_has_no_time_to_read_the
     path: Address, many: list[str], clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", many[-1])
+        await go_to(pilot, "5", many[-1])
         await pilot.press("slash", *"name:remind", "enter")
         await says(pilot, "1 to 4 of 4")
         await pilot.press("asterisk")
@@ -191,7 +191,7 @@ async def test_the_dialog_for_one_task_of_a_filtered_list_offers_all_that_match(
     path: Address, many: list[str], clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", many[-1])
+        await go_to(pilot, "5", many[-1])
         assert "* mark all" in text(pilot)
         await pilot.press("c")
         await says(pilot, "Cancel remind?")
@@ -214,7 +214,7 @@ async def test_another_filter_begins_without_marks(
     path: Address, many: list[str], clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", many[0])
+        await go_to(pilot, "5", many[0])
         await pilot.press("space")
         await says(pilot, "* 1 marked")
         await pilot.press("slash", *"name:remind", "enter")
@@ -229,7 +229,7 @@ async def test_what_the_action_does_not_fit_is_left_out_before_it_is_counted(
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         await pilot.press("asterisk", "R")
         await says(pilot, "Type 2 to continue", "left out (action does not apply): 3 sleeping")
         await pilot.press("escape", "x")
@@ -237,7 +237,7 @@ async def test_what_the_action_does_not_fit_is_left_out_before_it_is_counted(
         await pilot.press("escape")
 
 
-@pytest.mark.parametrize("view", ["4", "7"])
+@pytest.mark.parametrize("view", ["5", "6"])
 async def test_a_requeue_of_many_leaves_out_the_tasks_whose_keys_have_passed_on(
     path: Address, engine: DurableEngine, clock: ManualClock, view: str
 ) -> None:
@@ -252,7 +252,7 @@ async def test_a_requeue_of_many_leaves_out_the_tasks_whose_keys_have_passed_on(
         ids.append(push.options(key=key, new_if_ended=True).spawn().task_id)
         engine.fail_run(run_id=claim(engine).run_id, reason={"type": "Down"}, retryable=False)
     async with running(path, clock) as pilot:
-        await go_to(pilot, view, ids[0] if view == "4" else "Down")
+        await go_to(pilot, view, ids[0] if view == "5" else "Down")
         await pilot.press("asterisk", "R")
         await says(pilot, "Requeues 2 tasks", "2 whose job was started again")
         await confirm(pilot, "")
@@ -264,7 +264,7 @@ async def test_a_requeue_of_many_warns_of_the_cancelled_tasks(path, engine, many
         engine.cancel_task(task_id)
     engine.fail_run(run_id=started(engine).run_id, reason={"type": "Down"}, retryable=False)
     async with running(path, clock) as pilot:
-        await pilot.press("4", "asterisk", "R")
+        await pilot.press("5", "asterisk", "R")
         await says(pilot, "Type 3 to continue", "! This includes 2 cancelled tasks.")
 
 
@@ -278,7 +278,7 @@ def test_the_completed_tasks_of_a_long_list_are_not_read(path, engine, clock, co
 
 
 @pytest.mark.parametrize(
-    ("view", "keys", "noun"), [(["5"], "xRKcwMXD", "events"), (["6", "tab"], "xRKcwMXe", "keys")]
+    ("view", "keys", "noun"), [(["8"], "xRKcwMXD", "events"), (["7", "tab"], "xRKcwMXe", "keys")]
 )
 async def test_marked_events_and_keys_refuse_the_actions_of_other_rows(path, engine, clock, view, keys, noun):
     fill(engine)
@@ -298,7 +298,7 @@ async def test_a_marked_run_below_its_event_is_cancelled_as_a_task(path, engine,
     park(engine, other, EVENT, step="ok")
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "5", *run_ids(path, [shop.waiting]))
+        await go_to(pilot, "8", *run_ids(path, [shop.waiting]))
         await pilot.press("space", "c")
         await says(pilot, "1 marked wait", " 1 task")
         await confirm(pilot, "")
@@ -309,12 +309,12 @@ async def test_a_dialog_about_none_offers_only_to_leave(
     path: Address, many: list[str], clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", many[0])
+        await go_to(pilot, "5", many[0])
         await pilot.press("asterisk", "R")
         await says(pilot, "This action applies to nothing in the selection.", "esc back")
         for word in ("keep every finished step", "to continue", "reason", "y requeue"):
             assert word not in text(pilot)
-        await pilot.press("6", "enter")
+        await pilot.press("7", "enter")
         await says(pilot, "There is nothing to do.")
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
@@ -325,7 +325,7 @@ async def test_waiting_runs_are_answered_together(
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", str(run_of(path, shop.waiting)["run_id"]))
+        await go_to(pilot, "4", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("space", "e")
         await says(pilot, "Payload of each, as JSON", "Emits 1 event")
         await pilot.press("enter")
@@ -342,7 +342,7 @@ async def test_marks_are_offered_where_something_can_be_done_and_nowhere_else(
             await pilot.press(number, "space", "asterisk", "V")
             await pilot.pause()
             assert " marked" not in text(pilot)
-        await go_to(pilot, "3", run_ids(path, many)[0])
+        await go_to(pilot, "4", run_ids(path, many)[0])
         await pilot.press("space", "w")
         await says(pilot, "✗ wake is refused: read-only")
         await tick(pilot, clock, 13)
@@ -359,29 +359,29 @@ async def test_groups_of_failures_are_requeued_together(
         engine.checkpoint(task_id=task.task_id, step_name=f"s{kind}", fn=lambda: 1, owner_run_id=task.run_id)
         engine.fail_run(run_id=task.run_id, reason={"type": kind}, claim_token=task.claim_token)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "7", "B")
+        await go_to(pilot, "6", "B")
         await pilot.press("space", "space", "R")
         await says(pilot, "2 marked groups", "Requeues 3 tasks")
         await pilot.press("down")
         await says(pilot, "rerun from step sB (only 2 of 3)")
         await pilot.press("up")
         await confirm(pilot, "")
-        await until(pilot, lambda: "7 Failures (1)" in text(pilot))
+        await until(pilot, lambda: "⁶Failures 1" in text(pilot))
         await pilot.press("asterisk", "R")
         await says(pilot, "all failed tasks", " 1 task")
         await pilot.press("escape")
     assert sorted(states(path).values()) == ["failed", "pending", "pending", "pending"]
 
 
-@pytest.mark.parametrize("view", ["3", "4"])
+@pytest.mark.parametrize("view", ["4", "5"])
 async def test_a_row_that_is_taken_out_of_all_is_spared(path, many, engine, clock, view):
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
-        await go_to(pilot, view, runs[2] if view == "3" else many[2])
+        await go_to(pilot, view, runs[2] if view == "4" else many[2])
         await pilot.press("asterisk", "space")
         await says(pilot, ", except 1 ")
         assert stars(pilot) == 5
-        if view == "4":
+        if view == "5":
             engine.cancel_task(many[2])
             engine.requeue_task(many[2])
         await pilot.press("c")
@@ -395,7 +395,7 @@ async def test_a_row_that_is_taken_out_of_all_is_spared(path, many, engine, cloc
 
 async def test_a_range_adds_to_all_that_match_and_space_marks_a_row_again(path, many, clock):
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", run_ids(path, many)[0])
+        await go_to(pilot, "4", run_ids(path, many)[0])
         await pilot.press("asterisk", "V", "space", "space")
         await says(pilot, "* all sleeping runs, except 2 rows")
         await pilot.press("k", "k", "V")
@@ -408,7 +408,7 @@ async def test_a_key_that_is_taken_out_of_all_is_not_deleted(path, engine, clock
     for key in "abc":
         engine.set_state(namespace="shop", key=key, value=1)
     async with running(path, clock) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "shop: 3 keys")
         await until(pilot, lambda: monitor(pilot).main.view.table.row_count == 3)
         await pilot.press("enter", "asterisk", "space", "D")
@@ -423,7 +423,7 @@ async def test_an_unmarked_group_is_spared_even_if_nothing_else_is_left(path, en
         ids.append(engine.spawn_task(name="sync", params=None, max_attempts=1).task_id)
         engine.fail_run(run_id=claim(engine).run_id, reason={"type": kind})
     async with running(path, clock) as pilot:
-        await go_to(pilot, "7", "A")
+        await go_to(pilot, "6", "A")
         await pilot.press("asterisk", "space", "space", "R")
         await says(pilot, "✗ requeue applies to none of the marked rows")
         await pilot.press("space", "R")
@@ -436,7 +436,7 @@ async def test_an_order_that_lists_other_states_does_not_widen_all_that_match(pa
     done = engine.spawn_task(name="job", params=None).task_id
     engine.complete_run(run_id=claim(engine).run_id, result=None)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", done)
+        await go_to(pilot, "5", done)
         view = monitor(pilot).main.view
         view.set_sort("took")
         await until(pilot, lambda: table(pilot).row_count == 1)
@@ -453,7 +453,7 @@ async def test_an_event_is_taken_out_of_all_by_any_of_its_rows(path, engine, clo
         task = started(engine)
         park(engine, task, EVENT, 60, step="ask")
     async with running(path, clock) as pilot:
-        await pilot.press("5")
+        await pilot.press("8")
         await says(pilot, EVENT)
         await pilot.press("asterisk", *moves, "space", "e")
         await says(
@@ -473,7 +473,7 @@ def test_all_that_match_are_not_taken_from_a_snapshot_that_was_read_for_somethin
 
 async def test_an_action_on_marked_rows_does_not_offer_all_that_match_and_clears_the_marks(path, many, clock):
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", many[-1])
+        await go_to(pilot, "5", many[-1])
         monitor(pilot).main.view.set_filter("name:remind")
         await says(pilot, "1 to 4 of 4")
         await pilot.press("space", "space", "c")

@@ -137,7 +137,7 @@ async def test_keys_typed_ahead_do_not_confirm_a_risk(
 ) -> None:
     task_id = orders.run(name)
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         type_ahead(pilot, "R", "y", "y")
         await shows(pilot, warning, "Nothing was done yet")
         await caught_up(pilot)
@@ -154,7 +154,7 @@ async def test_a_key_right_after_the_warning_is_too_early_and_a_click_in_time_is
     task_id = orders.run("refunding")
     monkeypatch.setattr(preview, "_NOTICE_SECONDS", 3600.0)
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R", "y")
         await shows(pilot, "Nothing was done yet")
         monkeypatch.setattr(preview, "_NOTICE_SECONDS", 0.0)
@@ -167,7 +167,7 @@ async def test_a_harmless_requeue_that_was_typed_ahead_waits_for_its_plan_and_as
 ) -> None:
     task_id = orders.run("plain")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         type_ahead(pilot, "R", "y")
         await shows(pilot, "Checking what will happen")
         assert orders.states() == ["failed"]
@@ -194,7 +194,7 @@ async def test_a_risk_that_arises_after_the_plan_was_shown_is_refused(
     orders.engine.requeue_task(child, keep_checkpoints=False, allow="*")
     gate.set()
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await shows(pilot, "will continue.")
         gate.clear()
@@ -215,12 +215,12 @@ async def test_a_plan_that_cannot_be_read_holds_up_a_requeue_but_no_cancellation
     failed, waiting = orders.run("plain"), orders.run("waiting")
     monkeypatch.setattr(Cancel, "plan", fail)
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", waiting)
+        await go_to(pilot, "5", waiting)
         await pilot.press("c")
         await shows(pilot, "Cannot check what will happen: the store is busy")
         await pilot.press("y")
         await says(pilot, "will be cancelled once a worker")
-        await go_to(pilot, "4", failed)
+        await go_to(pilot, "5", failed)
         with monkeypatch.context() as patched:
             patched.setattr(Requeue, "plan", fail)
             await pilot.press("R", "y")
@@ -235,7 +235,7 @@ async def test_a_plan_that_cannot_be_read_holds_up_a_requeue_but_no_cancellation
 async def test_the_plan_of_a_cancellation_follows_the_choice(orders: Shop, clock: ManualClock) -> None:
     task_id = orders.run("waiting")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("c")
         await shows(pilot, "It will run the undo step 'refund', and then be cancelled.")
         await pilot.press("down")
@@ -250,7 +250,7 @@ async def test_a_second_cancellation_can_give_up_the_undo_steps(orders: Shop, cl
     task_id = orders.run("waiting")
     orders.engine.cancel_task(task_id)
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("c", "down")
         await shows(pilot, "▸ cancel now, without undo steps", "without running the undo step 'refund'")
         await pilot.press("y")
@@ -269,7 +269,7 @@ async def test_the_plan_of_a_cancellation_names_the_waiting_parent(orders: Shop,
     orders.drain()
     [(child_id,)] = rows(orders.path, "SELECT task_id FROM tasks WHERE parent_id IS NOT NULL")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", child_id)
+        await go_to(pilot, "5", child_id)
         await pilot.press("c")
         await shows(pilot, f"order {parent_id[-8:]}", "will get TaskFailed", "undo step 'give back'")
 
@@ -277,7 +277,7 @@ async def test_the_plan_of_a_cancellation_names_the_waiting_parent(orders: Shop,
 async def test_a_result_for_a_refunded_order_is_warned_about(orders: Shop, clock: ManualClock) -> None:
     task_id = orders.run("refunding")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("enter")
         table(pilot).move_to("step\0ship")
         await pilot.press("H")
@@ -288,7 +288,7 @@ async def test_a_result_for_a_refunded_order_is_warned_about(orders: Shop, clock
 async def test_a_parent_that_is_requeued_alone_leaves_its_child_failed(orders, clock):
     task_id = orders.run("parent")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await pilot.press("down")
         await shows(pilot, "▸ resume without its children")
@@ -303,7 +303,7 @@ async def test_a_task_that_has_changed_before_its_plan_was_read_does_not_hold_up
 ):
     changed, other = orders.run("plain"), orders.run("plain")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", changed)
+        await go_to(pilot, "5", changed)
         type_ahead(pilot, "asterisk", "R")
         await shows(pilot, "Checking what will happen")
         orders.engine.requeue_task(changed)
@@ -328,7 +328,7 @@ async def test_a_stale_plan_does_not_confirm_another_way(orders, clock, gate):
     task_id = orders.run("plain")
     gate.set()
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         gate.clear()
         type_ahead(pilot, "down", "y")
@@ -344,7 +344,7 @@ async def test_a_stale_plan_does_not_confirm_another_way(orders, clock, gate):
 async def test_a_chosen_step_that_is_gone_does_not_become_another_way(orders, clock):
     task_id = orders.run("plain")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R", "down")
         await shows(pilot, "▸ rerun from step charge", "may run the finished step")
         rows(orders.path, "DELETE FROM checkpoints WHERE checkpoint_name = 'charge'")
@@ -356,7 +356,7 @@ async def test_a_chosen_step_that_is_gone_does_not_become_another_way(orders, cl
 async def test_a_digit_that_was_meant_to_choose_a_step_keeps_y_from_resuming(orders, clock):
     task_id = orders.run("plain")
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         type_ahead(pilot, "1", "y")
         await says(pilot, "Keys were ignored")
@@ -368,7 +368,7 @@ async def test_a_cancellation_of_many_does_not_wait_for_its_plans(orders, clock,
     for _ in range(2):
         orders.run("waiting")
     async with running(orders.path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         type_ahead(pilot, "asterisk", "c", "2", "y")
         await says(pilot, "✓ Cancelled 2 tasks")
         assert not gate.is_set()
@@ -377,7 +377,7 @@ async def test_a_cancellation_of_many_does_not_wait_for_its_plans(orders, clock,
 async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(orders, clock, gate):
     first, *_ = [orders.run(name) for name in ("plain", "refunding", "refunding", "undone")]
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", first)
+        await go_to(pilot, "5", first)
         type_ahead(pilot, "asterisk", "R", "3", "y")
         await shows(pilot, "Checking what will happen")
         gate.set()
@@ -412,7 +412,7 @@ async def test_one_key_does_not_buy_twelve_vouchers_again(orders, clock):
     task_id = batch.spawn().task_id
     orders.drain()
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R", "y")
         sentence = "Requeues 1 task and 12 descendants, and may repeat 12 finished steps."
         assert in_dialog(pilot).startswith(sentence)
@@ -428,7 +428,7 @@ async def test_a_few_harmless_requeues_need_no_number(orders, clock, count, type
     for _ in range(count):
         orders.run("plain")
     async with running(orders.path, clock) as pilot:
-        await pilot.press("7", "R")
+        await pilot.press("6", "R")
         assert in_dialog(pilot).startswith(f"Requeues {count} tasks, and repeats no finished step.")
         assert ("to continue" in in_dialog(pilot)) == bool(typed)
         await pilot.press(*typed, "y")
@@ -445,7 +445,7 @@ async def test_one_key_does_not_cancel_a_whole_family(orders, clock):
     task_id = batch.spawn().task_id
     orders.drain()
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         type_ahead(pilot, "c", "y")
         await shows(pilot, "Cancels 1 task and 2 descendants.", "Type 3")
         await caught_up(pilot)
@@ -462,7 +462,7 @@ async def test_a_replaced_task_is_refused_with_its_reason_before_y_is_asked_for(
     task_id = orders.run("undone")
     replacement = orders.engine.requeue_task(task_id, allow="*").task_id
     async with running(orders.path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await shows(pilot, "requeue refused", replacement[-8:])
         assert "y requeue" not in unbroken(pilot)

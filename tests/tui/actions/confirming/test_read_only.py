@@ -47,7 +47,7 @@ async def leave_dialogs(pilot: Screen) -> None:
 async def show(pilot: Screen, shop: Shop, number: str) -> None:
     """Show a view with something under the cursor; for `detail` that of a task that could be cancelled."""
     if number == "detail":
-        await go_to(pilot, "4", shop.running)
+        await go_to(pilot, "5", shop.running)
         await pilot.press("enter")
         await until(pilot, lambda: view(pilot).id == "detail" and table(pilot).row_count > 0)
     else:
@@ -118,7 +118,7 @@ async def test_no_key_changes_the_store(path: Address, shop: Shop, clock: Manual
                 await pilot.press(action.hotkey)
                 assert len(pilot.app.screen_stack) == 1, f"{action.name} opened a dialog"
                 await says(pilot, f"✗ {action.label} is refused: read-only")
-        await show(pilot, shop, "4")
+        await show(pilot, shop, "5")
         await pilot.press(*KEYS_PRESSED)
         assert monitor(pilot).trouble is None
     assert files(path) == before
@@ -129,7 +129,7 @@ async def test_no_command_of_the_palette_changes_the_store(
 ) -> None:
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
-        await go_to(pilot, "4", shop.running)
+        await go_to(pilot, "5", shop.running)
         commands = list(pilot.app.get_system_commands(pilot.app.screen))
         assert {command.title for command in commands} >= {
             action.label.capitalize() for action in ACTIONS.values()
@@ -151,7 +151,7 @@ async def test_a_click_where_an_action_would_be_does_nothing(
 ) -> None:
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
-        await go_to(pilot, "4", shop.running)
+        await go_to(pilot, "5", shop.running)
         for hint in text(pilot).splitlines()[-1].split("  "):
             if "quit" not in hint:
                 await pilot.click(

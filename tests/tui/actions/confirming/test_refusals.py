@@ -34,7 +34,7 @@ async def test_a_parent_whose_child_cannot_come_back_can_be_requeued_without_it(
     while claimed := engine.claim_task(worker_id="w"):
         process_task(engine, handlers=app.handlers(), task=claimed)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await says(pilot, "requeue refused")
         await pilot.press("down")
@@ -50,7 +50,7 @@ async def test_a_question_that_is_open_again_takes_an_answer(path, engine, clock
     with Monitor(path, clock=clock) as monitor:
         detail = monitor.snapshot(Want(task_id=task.task_id)).task
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", event)
+        await go_to(pilot, "4", event)
         await pilot.press("i")
         dialog = pilot.app.screen
         dialog.take_task(replace(detail, waits=()))

@@ -42,7 +42,7 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "5", f"awaited\0{EVENT}")
+        await go_to(pilot, "8", f"awaited\0{EVENT}")
         await pilot.press("e")
         await says(
             pilot,
@@ -84,7 +84,7 @@ async def test_emit_completes_names_that_runs_wait_for(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "5", "event\0catalog.ready")
+        await go_to(pilot, "8", "event\0catalog.ready")
         await pilot.press("e")
         await says(pilot, "! Already emitted", "Only the first emit counts")
         await pilot.press("shift+tab")
@@ -107,11 +107,11 @@ async def test_extending_the_leases_of_dead_workers_warns(
         engine.spawn_task(name="resize", params=None)
         runs.append(claim(engine, worker_id=worker, timeout_secs=60 + len(runs)).run_id)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "2", runs[0])
+        await go_to(pilot, "3", runs[0])
         await pilot.press("x", "enter", "y")
         await says(pilot, "✓ extended the lease", "! the worker of resize", "has died")
         for run in runs:
-            await go_to(pilot, "2", run)
+            await go_to(pilot, "3", run)
             await pilot.press("space")
         await pilot.press("x")
         await says(pilot, "Gives 2 tasks")
@@ -124,7 +124,7 @@ async def test_extend_adds_to_what_is_left(
 ) -> None:
     before = str(run_of(path, shop.running)["claim_expires_at"])
     async with running(path, clock) as pilot:
-        await go_to(pilot, "2", str(run_of(path, shop.running)["run_id"]))
+        await go_to(pilot, "3", str(run_of(path, shop.running)["run_id"]))
         await says(pilot, "1m 00s")
         await pilot.press("x")
         await says(pilot, "Extend the lease", "resize_image")
@@ -141,7 +141,7 @@ async def test_extend_adds_to_what_is_left(
 async def test_an_expired_lease_is_extended_from_now(path, shop, clock):
     clock.advance(90)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "2", str(run_of(path, shop.running)["run_id"]))
+        await go_to(pilot, "3", str(run_of(path, shop.running)["run_id"]))
         await pilot.press("x", "y")
         await says(pilot, "✓ extended")
     assert run_of(path, shop.running)["claim_expires_at"] == "2026-01-01T00:03:30.000000+00:00"
@@ -164,7 +164,7 @@ async def test_requeue_offers_which_steps_to_keep(
     clock: ManualClock,
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         await pilot.press("R")
         await says(pilot, "Requeue import_catalog", "Requeues 1 task", "↓ other ways")
         await pilot.press(*["down"] * downs)
@@ -172,7 +172,7 @@ async def test_requeue_offers_which_steps_to_keep(
         await pilot.press(*["2"] * (downs == 3), "enter")
         await says(pilot, "Press y to", forecast)
         await pilot.press("r", *"fixed", "enter", "y")
-        await says(pilot, "✓ requeued import_catalog", "it is pending", "○ pending")
+        await says(pilot, "✓ requeued import_catalog", "it is pending", "○ ready")
     assert (run_of(path, shop.failed)["state"], run_of(path, shop.failed)["attempt"]) == ("pending", 2)
     found = rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY 1", shop.failed)
     assert [name for (name,) in found] == kept
@@ -184,7 +184,7 @@ async def test_requeue_says_that_a_task_goes_on_undoing(
 ) -> None:
     task_id = stalled.abandoned(engine, clock.advance)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await says(pilot, "will run the undo steps")
         await pilot.press("y")
@@ -195,7 +195,7 @@ async def test_cancel_is_left_with_escape_or_n_and_confirmed_with_y_after_a_reas
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
+        await go_to(pilot, "4", str(run_of(path, shop.waiting)["run_id"]))
         for leave in ("escape", "n"):
             await pilot.press("c")
             await says(pilot, "Cancel charge_order ord_1?", shop.waiting)
@@ -221,7 +221,7 @@ async def test_a_text_that_closes_a_question_runs_no_command_of_the_view_behind(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
+        await go_to(pilot, "4", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("c")
         await says(pilot, "Cancel charge_order ord_1?")
         monkeypatch.setattr(typeahead, "_TEXT_SECONDS", LONGEST)
@@ -234,7 +234,7 @@ async def test_a_text_that_closes_a_question_runs_no_command_of_the_view_behind(
         assert view(pilot).id == "sleeping"
         # After a pause, keys are keys again.
         monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 0.0)
-        await pilot.press("4")
+        await pilot.press("5")
         await until(pilot, lambda: view(pilot).id == "tasks")
 
 
@@ -242,7 +242,7 @@ async def test_an_action_that_does_not_fit_is_not_begun(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.completed)
+        await go_to(pilot, "5", shop.completed)
         for key, words in (
             ("x", "only a running task has a lease"),
             ("R", "only a task that has failed, was cancelled, waits for you"),
@@ -252,7 +252,7 @@ async def test_an_action_that_does_not_fit_is_not_begun(
             await pilot.press(key)
             await says(pilot, words)
             assert len(pilot.app.screen_stack) == 1
-        await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
+        await go_to(pilot, "4", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("w")
         await says(pilot, "emit its event")
     assert audit(path) == []
@@ -264,7 +264,7 @@ async def test_an_action_on_a_claim_that_moved_on_is_refused_with_the_present_st
     """The screen is frozen, the run is reclaimed by another worker, and the key comes late."""
     run_id = str(run_of(path, shop.running)["run_id"])
     async with running(path, clock) as pilot:
-        await go_to(pilot, "2", run_id)
+        await go_to(pilot, "3", run_id)
         await pilot.press("p")
         await says(pilot, "‖ frozen")
         clock.advance(61)
@@ -283,7 +283,7 @@ async def test_a_key_meets_the_row_that_has_just_left_never_its_neighbour(
 ) -> None:
     first, second = (str(run_of(path, task)["run_id"]) for task in (shop.backed_off, shop.delayed))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", first)
+        await go_to(pilot, "4", first)
         engine.cancel_task(shop.backed_off)
         await until(pilot, lambda: table(pilot).ghost == first)
         assert table(pilot).key == first
@@ -303,7 +303,7 @@ async def test_the_palette_runs_the_same_actions(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", str(run_of(path, shop.backed_off)["run_id"]))
+        await go_to(pilot, "4", str(run_of(path, shop.backed_off)["run_id"]))
         await pilot.press("ctrl+p")
         await pilot.press(*"wake")
         await says(pilot, "Wake a task that is delayed, deferred or waiting for a retry")
@@ -318,7 +318,7 @@ async def test_a_task_that_pauses_before_a_retry_is_requeued(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.backed_off)
+        await go_to(pilot, "5", shop.backed_off)
         await pilot.press("R")
         await says(pilot, "The task retries now", "repeats no finished step", "y requeue")
         assert "other ways" not in text(pilot)

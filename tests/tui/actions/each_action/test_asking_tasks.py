@@ -30,11 +30,11 @@ async def confirm(pilot: Screen, count: int) -> None:
     "keys",
     [
         pytest.param(["R"], id="warning"),
-        pytest.param(["7", "R"], id="group"),
-        pytest.param(["7", "space", "R"], id="marked group"),
-        pytest.param(["7", "enter", "asterisk", "R"], id="tasks of the group"),
-        pytest.param(["7", "enter", "space", "space", "space", "R"], id="marked tasks"),
-        pytest.param(["8", "asterisk", "i"], id="approvals"),
+        pytest.param(["6", "R"], id="group"),
+        pytest.param(["6", "space", "R"], id="marked group"),
+        pytest.param(["6", "enter", "asterisk", "R"], id="tasks of the group"),
+        pytest.param(["6", "enter", "space", "space", "space", "R"], id="marked tasks"),
+        pytest.param(["4", "asterisk", "i"], id="approvals"),
     ],
 )
 async def test_one_action_resumes_them_all(
@@ -61,7 +61,7 @@ async def test_questions_after_different_messages_are_counted_apart(
         await until(pilot, lambda: f"in 4 tasks: {counted[0]}, and 1 other message" in unbroken(pilot))
         await pilot.press("R")
         await says(pilot, "Resumes 4 tasks", *counted)
-        await pilot.press("escape", "7")
+        await pilot.press("escape", "6")
         await says(pilot, "4 to resume or undo", *counted)
 
 
@@ -77,7 +77,7 @@ async def test_a_group_of_failed_and_waiting_tasks_is_requeued_as_a_whole(
     orders.run(3, TYPO)
     orders.run(1, KeyError("other"))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "7", "NameError")
+        await go_to(pilot, "6", "NameError")
         await says(pilot, "2 failed tasks   4 to resume or undo", "NameError  3 ask")
         await pilot.press(*keys)
         await until(pilot, lambda: keys != ["R"] or "new idempotency keys" in in_dialog(pilot))
@@ -112,7 +112,7 @@ async def test_r_and_y_repair_a_task_that_has_reacted_to_its_failure(
     orders.tasks["alerting"] = alerting
     [task_id] = orders.run(1, TYPO, "alerting")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await says(pilot, "resume or undo?" if waits else "ConnectionError")
         await pilot.press("R")
         await until(pilot, lambda: "'alert' already ran" in in_dialog(pilot))
@@ -128,7 +128,7 @@ async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
 ) -> None:
     [task_id] = orders.run(1, TYPO)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await says(pilot, "resume or undo?")
         await pilot.press("enter")
         await says(pilot, "failed unexpectedly", "raise copy(self.bug)", "`fail` runs its undo steps")
@@ -151,7 +151,7 @@ async def test_the_dialog_warns_of_what_again_would_repeat(
     orders.tasks["parent"] = parent
     [task_id] = orders.run(1, TYPO, "parent")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await says(pilot, "resume or undo?")
         await pilot.press("R")
         await until(pilot, lambda: "with new idempotency keys" in in_dialog(pilot))
@@ -169,14 +169,14 @@ async def test_requeue_offers_to_undo_nothing_after_undo_failed(
     [task_id] = orders.run(1, TYPO, "hasty", at_once=True)
     [undone] = orders.run(1, TYPO, "hasty")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", undone)
+        await go_to(pilot, "5", undone)
         await pilot.press("enter")
         await says(pilot, "raise copy(self.bug)")
         await pilot.press("R")
         await says(pilot, "start from scratch under a new id")
         assert "other ways" not in text(pilot)
         await pilot.press("escape")
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await says(pilot, "↓ other ways")
         await pilot.press("down")

@@ -157,7 +157,7 @@ async def test_failures_are_filtered_by_their_end_and_by_acknowledgement(
     clock.advance(7200)
     fail(engine, "NewError")
     async with running(path, clock) as pilot:
-        await pilot.press("7")
+        await pilot.press("6")
         for line, keys in {
             "acknowledged:yes": {"SeenError"},
             "acknowledged:no": {"OldError", "NewError"},
@@ -358,7 +358,7 @@ def test_an_action_for_one_task_is_not_done_to_many(
 
 
 async def show(pilot: Screen, key: str) -> None:
-    await go_to(pilot, "7", key)
+    await go_to(pilot, "6", key)
 
 
 async def test_the_latest_error_of_a_group_is_shown_below_the_list(
@@ -385,7 +385,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
     other = fail(engine, "ValueError")
     async with running(path, clock) as pilot:
         await show(pilot, "TimeoutError")
-        await says(pilot, "13 failed tasks", "by error", "7 Failures (13)")
+        await says(pilot, "13 failed tasks", "by error", "⁶Failures 13")
         await pilot.press("R")
         await says(pilot, "failed with TimeoutError", "Type 12 to continue")
         await pilot.press("1", "enter")
@@ -400,7 +400,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert rows(path, "SELECT * FROM checkpoints") == []
-        await until(pilot, lambda: "7 Failures (1)" in header(pilot))
+        await until(pilot, lambda: "⁶Failures 1" in header(pilot))
         await pilot.press("j", "t")
         await says(pilot, "by step", "sync before any step", "sync at load")
         assert rows_shown(pilot) == 2
@@ -458,7 +458,7 @@ async def test_a_stop_key_ends_a_long_order(
 async def test_a_search_for_words_of_an_error_names_the_filter_that_finds_them(path, engine, clock):
     fill(engine)
     async with running(path, clock) as pilot:
-        await pilot.press("7")
+        await pilot.press("6")
         for line, shown in (
             ("no price", 'to search the errors, use error:"no price"'),
             ('error:"no price"', "ValueError"),

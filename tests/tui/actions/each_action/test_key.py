@@ -50,7 +50,7 @@ def poller(engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]) ->
 
 async def edit(pilot: Screen, *, put: str, over: str = "") -> TextArea:
     """Type a value for the key, or over a part of it, up to the question."""
-    await go_to(pilot, "6", "namespace\0feeds")
+    await go_to(pilot, "7", "namespace\0feeds")
     await pilot.press("enter")
     await until(pilot, lambda: table(pilot).key == "cursor")
     await pilot.press("E")
@@ -135,7 +135,7 @@ async def test_values_are_selected_one_after_the_other_and_enter_goes_on(
     path: Address, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "6", "namespace\0feeds")
+        await go_to(pilot, "7", "namespace\0feeds")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).key == "cursor")
         await pilot.press("E")
@@ -151,7 +151,7 @@ async def test_a_refused_deletion_shows_what_is_there_now_and_the_next_key_is_ab
     path: Address, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "6", "namespace\0feeds")
+        await go_to(pilot, "7", "namespace\0feeds")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).key == "cursor")
         await pilot.press("D")
@@ -172,7 +172,7 @@ async def test_a_key_is_deleted_as_it_is_now(
     path: Address, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "6", "namespace\0feeds")
+        await go_to(pilot, "7", "namespace\0feeds")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).key == "cursor")
         await pilot.press("D")
@@ -196,7 +196,7 @@ async def test_what_was_typed_outlasts_a_refusal(
     task = {"emit": shop.waiting, "requeue": shop.failed, "cancel": shop.pending, "extend": shop.running}
     clock.advance(120)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task.get(name, shop.failed))
+        await go_to(pilot, "5", task.get(name, shop.failed))
         if name == "many":
             await pilot.press("space")
         monitor(pilot).main.action_act("requeue" if name == "many" else name)

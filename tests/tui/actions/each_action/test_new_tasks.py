@@ -60,7 +60,7 @@ async def test_a_task_runs_again_with_the_secret_that_was_not_shown(
     task_id = engine.spawn_task(name="mail", params={"copies": 1, "login": {"password": "hunter2"}}).task_id
     engine.complete_run(run_id=claim(engine).run_id)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("O")
         await says(pilot, "[hidden] keeps the stored value")
         await pilot.press("2", "enter")
@@ -79,7 +79,7 @@ async def test_a_task_that_runs_again_shows_the_parameters_that_it_takes(
         task_id = app.engine.spawn_task(name="send_invoice", params={"order": "a"}).task_id
         app.engine.cancel_task(task_id)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task_id)
+        await go_to(pilot, "5", task_id)
         await pilot.press("O")
         await says(pilot, "Parameters: ", "copies")
 
@@ -95,7 +95,7 @@ async def test_a_group_of_undone_tasks_is_offered_no_steps_and_can_be_acknowledg
         lambda tx: settle.end_undone(tx, fencing.require_held(tx, run_id, None), '{"type":"E"}')
     )
     async with running(path, clock) as pilot:
-        await pilot.press("7")
+        await pilot.press("6")
         await says(pilot, "1 failed task")
         await pilot.press("R")
         await says(pilot, "start from scratch under a new id")

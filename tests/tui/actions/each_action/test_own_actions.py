@@ -18,14 +18,14 @@ async def test_questions_are_answered_one_after_the_other(
         events.append(ask(engine, claim(engine), f"Refund {order}?", {"type": "boolean"}))
         clock.advance(1)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "8", events[0])
+        await go_to(pilot, "4", events[0])
         assert text(pilot).splitlines()[-1].count("answer") == 1
         await pilot.press("enter", "y", "y")
         await until(pilot, lambda: table(pilot).keys == tuple(events[1:]))
         await pilot.press("enter", "n", "n")
         await until(pilot, lambda: table(pilot).keys == (events[2],))
         assert "✓ answered" in text(pilot)
-        await pilot.press("4")
+        await pilot.press("5")
         assert "✓ answered" not in text(pilot)
     answers = dict(rows(path, "SELECT event_name, payload FROM events"))
     assert [json.loads(answers[event])["answer"] for event in events if event in answers] == [True, False]
@@ -36,7 +36,7 @@ async def test_a_row_that_outlasts_the_action_leaves_a_ghost_later(
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await pilot.press("2", "x", "y")
+        await pilot.press("3", "x", "y")
         await says(pilot, "✓ extended")
         key = table(pilot).key
         await tick(pilot, clock, 3)

@@ -28,7 +28,7 @@ def value(path: Address, key: str) -> str | None:
 
 async def to_key(pilot: Screen, key: str) -> None:
     """Put the cursor on a key of the memory."""
-    await go_to(pilot, "6", "namespace\0feeds")
+    await go_to(pilot, "7", "namespace\0feeds")
     await until(pilot, lambda: len(pilot.app.query("#state-keys")) and "cursor" in text(pilot))
     await pilot.press("enter")
     await until(pilot, lambda: key in table(pilot).keys)
@@ -83,8 +83,8 @@ async def test_the_engines_own_keys_are_only_read(
 ) -> None:
     engine.emit_event(event_name="x", actor="ann")
     async with running(path, clock) as pilot:
-        await pilot.press("6", "t")
-        await go_to(pilot, "6", "namespace\0dura.schema")
+        await pilot.press("7", "t")
+        await go_to(pilot, "7", "namespace\0dura.schema")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).row_count == 1 and table(pilot).id == "state-keys")
         for key in "ED":
@@ -131,12 +131,12 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
     shop = fill(engine)
     async with running(path, clock, size=(40, 10)) as pilot:
         for place, keys, about, back in (
-            (("4", shop.waiting), "e", "Event name", "esc back"),
-            (("4", shop.failed), "R", "import_catalog", "esc back"),
-            (("4", shop.backed_off), "M", "sync_crm", "esc back"),
-            (("4", shop.failed), "C", "Removes", "esc back"),
-            (("4", shop.failed), "asterisk c", "all tasks", "esc keep"),
-            (("6", "namespace\0feeds"), "enter E", "feeds/cursor", "esc back"),
+            (("5", shop.waiting), "e", "Event name", "esc back"),
+            (("5", shop.failed), "R", "import_catalog", "esc back"),
+            (("5", shop.backed_off), "M", "sync_crm", "esc back"),
+            (("5", shop.failed), "C", "Removes", "esc back"),
+            (("5", shop.failed), "asterisk c", "all tasks", "esc keep"),
+            (("7", "namespace\0feeds"), "enter E", "feeds/cursor", "esc back"),
         ):
             await go_to(pilot, *place)
             await pilot.press(*keys.split())
@@ -170,6 +170,6 @@ def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
 async def test_a_cleanup_is_not_about_the_group_of_failures_under_the_cursor(path, engine, clock):
     fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "7", "ValueError")
+        await go_to(pilot, "6", "ValueError")
         await pilot.press("C")
         await says(pilot, "older than", "Nothing to remove")

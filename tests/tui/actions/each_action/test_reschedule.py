@@ -66,7 +66,7 @@ async def enter(pilot: Screen, time: str, priority: str = "") -> None:
 async def test_only_what_was_typed_changes(path, engine, clock, reminders, time, priority, hours, options):
     now = engine.now()
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", reminders[0])
+        await go_to(pilot, "5", reminders[0])
         await pilot.press("M")
         await says(pilot, "Reschedule remind", "wakes by itself in 1h", "Fill in")
         await enter(pilot, time, priority)
@@ -93,7 +93,7 @@ async def test_a_moment_is_in_the_shown_zone_unless_it_names_one(
     async with running(path, clock) as pilot:
         monkeypatch.setattr("dura.base.text.display_zone.to_local", to_local)
         monkeypatch.setattr("dura.base.text.display_zone._is_local", True)
-        await go_to(pilot, "4", reminders[0])
+        await go_to(pilot, "5", reminders[0])
         await pilot.press("M")
         await enter(pilot, time)
         await says(pilot, f"New time: 2031-01-05 {hour + 1:02}:00:00 UTC+01")
@@ -113,7 +113,7 @@ async def test_the_dialog_takes_the_moments_that_the_command_takes(path, clock, 
         "now": "2026-01-01 00:00:00",
     }
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", reminders[0])
+        await go_to(pilot, "5", reminders[0])
         await pilot.press("M")
         for time, shown in moments.items():
             await type_over(pilot, time)
@@ -126,10 +126,10 @@ async def test_a_time_is_refused_before_y_is_asked_for_so_that_the_priority_alon
     shop = fill(engine)
     due, _ = schedule(path, shop.waiting)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.running)
+        await go_to(pilot, "5", shop.running)
         await pilot.press("M")
         await says(pilot, "only a pending or sleeping task")
-        await go_to(pilot, "4", shop.waiting)
+        await go_to(pilot, "5", shop.waiting)
         await pilot.press("M")
         await enter(pilot, "2h", "5")
         await says(pilot, "reschedule refused")
@@ -143,7 +143,7 @@ async def test_a_time_is_refused_before_y_is_asked_for_so_that_the_priority_alon
     assert schedule(path, shop.waiting) == (due, 5)
 
 
-@pytest.mark.parametrize(("view", "keys"), [("4", "slash r e m enter M tab tab tab asterisk"), ("3", "* M")])
+@pytest.mark.parametrize(("view", "keys"), [("5", "slash r e m enter M tab tab tab asterisk"), ("4", "* M")])
 async def test_the_dialog_counts_the_tasks_that_move_earlier_and_later(
     path, engine, clock, reminders, view, keys
 ):
@@ -165,7 +165,7 @@ async def test_the_dialog_counts_the_tasks_that_move_earlier_and_later(
 
 async def test_the_counts_stay_when_the_store_changes(path, engine, clock, reminders):
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", reminders[0])
+        await go_to(pilot, "5", reminders[0])
         await pilot.press("asterisk", "M")
         await says(pilot, "Type 3")
         await pilot.press("3", "enter")
@@ -179,7 +179,7 @@ async def test_the_counts_stay_when_the_store_changes(path, engine, clock, remin
 async def test_settings_that_assign_the_key_keep_it(path, clock, reminders):
     settings = parse("[keys]\nwake = 'M'", "c")
     async with running(path, clock, settings=settings) as pilot:
-        await go_to(pilot, "4", reminders[0])
+        await go_to(pilot, "5", reminders[0])
         await pilot.press("M")
         await says(pilot, "Wake remind")
         await pilot.press("escape", "ctrl+p", *"resched")
@@ -201,7 +201,7 @@ async def test_bad_input_is_explained_and_kept(path, clock, reminders):
     ]
     before = dump(path)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", reminders[0])
+        await go_to(pilot, "5", reminders[0])
         await pilot.press("M")
         lines = list(pilot.app.screen.query("#rows Input"))
         for time, priority, phrase, field in cases:

@@ -33,7 +33,7 @@ async def test_a_bulk_requeue_shows_its_choices_below_long_errors(path, engine, 
     fail_invoices(engine, steps)
     always = "12 tasks", "accounts@", "1 other message", "to continue"
     async with running(path, clock) as pilot:
-        await pilot.press("7", "R")
+        await pilot.press("6", "R")
         await shows(pilot, *always)
         for step in range(steps):
             await pilot.press("down")
@@ -56,7 +56,7 @@ async def test_a_long_question_with_details_shows_its_answers(path, engine, cloc
     details = json.dumps({f"item {number}": number for number in range(30)})
     ask(engine, claim(engine), "The parcel was damaged.\n" * 20, form, details=details)
     async with running(path, clock) as pilot:
-        await pilot.press("8", "i")
+        await pilot.press("4", "i")
         await shows(pilot, "The parcel was damaged.", "item 0", *choices)
         assert pilot.app.screen.box.max_scroll_y == 0
 

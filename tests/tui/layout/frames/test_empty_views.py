@@ -19,7 +19,7 @@ async def test_every_empty_view_says_what_it_is_for(path, engine, clock) -> None
 
 async def test_the_sentence_wraps_and_is_left_out_while_a_filter_is_set(path, engine, clock) -> None:
     async with running(path, clock, size=(40, 12)) as pilot:
-        await pilot.press("2")
+        await pilot.press("3")
         assert view(pilot).WILL_APPEAR in unbroken(pilot)
         view(pilot).set_filter("x")
         await says(pilot, "Nothing matches the filter.")

@@ -32,7 +32,7 @@ async def test_event_name_in_the_dialog_is_drawn_harmless_and_emitted_as_it_is(
     path: Address, engine: DurableEngine, waiting: str, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "5", f"awaited\0{EVIL}")
+        await go_to(pilot, "8", f"awaited\0{EVIL}")
         await pilot.press("e")
         await says(pilot, "Wakes 1 run")
         assert not set(HELD) & set(text(pilot))
@@ -61,7 +61,7 @@ async def test_pasted_lines_of_a_payload_are_all_kept(
     path: Address, waiting: str, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "5", f"awaited\0{EVIL}")
+        await go_to(pilot, "8", f"awaited\0{EVIL}")
         await pilot.press("e")
         await says(pilot, "Wakes 1 run")
         payload = monitor(pilot).screen.query_one("#payload", TextArea)
@@ -76,7 +76,7 @@ async def test_what_a_terminal_could_obey_is_pasted_into_a_payload_as_its_json_e
     path: Address, waiting: str, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "5", f"awaited\0{EVIL}")
+        await go_to(pilot, "8", f"awaited\0{EVIL}")
         await pilot.press("e")
         payload = monitor(pilot).screen.query_one("#payload", TextArea)
         payload.text = ""

@@ -49,7 +49,7 @@ async def test_the_frame_of_each_list_has_its_name_and_its_caption(path, engine,
         for spec in VIEW_SPECS:
             await pilot.press(spec.key)
             assert titles(pilot)[0] == ("Namespaces" if spec.name == "state" else spec.label)
-        await pilot.press("2")
+        await pilot.press("3")
         view(pilot).set_filter("[b]x")
         await shows(pilot, "╭─ Leases  0 match   filter [b]x ─")
         assert text(pilot).count("0 match") == 1
@@ -65,9 +65,9 @@ async def test_with_few_colours_the_focused_frame_is_heavy(path, engine, clock, 
         for key, title in (
             ("1", "Needs"),
             ("tab", "Due"),
-            ("6", "Namespaces"),
-            ("0", "Queues"),
-            ("2", "Leases"),
+            ("7", "Namespaces"),
+            ("2", "Queues"),
+            ("3", "Leases"),
         ):
             await pilot.press(key)
             await until(pilot, lambda title=title: titles(pilot, "┏") == [title])
@@ -89,7 +89,7 @@ async def test_from_190_columns_a_long_list_has_its_task_beside_it_until_f_hides
     for number in range(30):
         engine.spawn_task(name="resize_photo", params={"file": f"{number}-{'long-' * 12}"})
     async with running(path, clock, size=(189, 30)) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         assert titles(pilot) == ["Tasks"]
         await pilot.resize_terminal(190, 30)
         await shows(pilot, "╮╭─ Task ─", "F hide task")

@@ -47,7 +47,7 @@ async def test_a_short_list_has_the_page_of_its_task_below_it_and_keeps_the_keys
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         assert "ValueError: row 7 has no price" in below(pilot)
         await pilot.press("tab", "k")
         assert (view(pilot).id, table(pilot).key) == ("tasks", shop.waiting)
@@ -70,7 +70,7 @@ async def test_the_page_makes_way_for_a_list_that_grows_but_a_frozen_list_stands
 ) -> None:
     first, second = (engine.spawn_task(name="send", params=place).task_id for place in range(2))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", second)
+        await go_to(pilot, "5", second)
         await pilot.press("p")
         for place in range(12):
             engine.spawn_task(name="send", params=place)
@@ -91,7 +91,7 @@ async def test_an_approver_sees_the_details_of_the_selected_question(
         ask(engine, claim(engine), "Refund?", {"type": "boolean"}, details={"reason": reason})
         clock.advance(1)
     async with running(path, clock) as pilot:
-        await pilot.press("8")
+        await pilot.press("4")
         assert '"reason": "damaged"' in below(pilot)
         await pilot.press("j")
         assert '"reason": "too late"' in below(pilot)
@@ -107,7 +107,7 @@ async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_wh
         claim(engine, timeout_secs=86_400)
         clock.advance(pause)
     async with running(path, clock) as pilot:
-        await pilot.press("2")
+        await pilot.press("3")
         await says(pilot, "EXPIRES IN")
         assert "AT EXPIRY" not in text(pilot)
         hangs = [("hangs", "bold red") in row.cells[step_column(pilot)] for row in table(pilot).rows.values()]
@@ -123,7 +123,7 @@ async def test_a_task_in_backoff_is_retrying_on_the_screen_and_sleeping_for_filt
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         view(pilot).set_filter("state:sleeping")
         await says(pilot, "1 to 3 of 3", "↻ retrying")
         snapshot, task = view(pilot).snapshot, table(pilot).records[shop.backed_off]
@@ -145,7 +145,7 @@ async def test_names_that_are_cut_keep_the_part_that_differs(
             assert all(end in rows for end in ends), rows
 
 
-@pytest.mark.parametrize("key", ["2", "3"], ids=["leases", "sleeping"])
+@pytest.mark.parametrize("key", ["3", "4"], ids=["leases", "sleeping"])
 async def test_a_bar_drains_until_the_deadline_and_moves_no_column(path, engine, clock, key) -> None:
     engine.spawn_task(name="load", params=None)
     claim(engine, timeout_secs=121)

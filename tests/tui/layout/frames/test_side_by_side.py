@@ -22,7 +22,7 @@ WIDE = (160, 15)
 @asynccontextmanager
 async def side_by_side(path: Address, clock: ManualClock, size: tuple[int, int]) -> AsyncIterator[Screen]:
     async with running(path, clock, size=size) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         if "F show task" in text(pilot):
             await pilot.press("F")
         await says(pilot, "F hide task")
@@ -40,7 +40,7 @@ async def test_a_task_is_shown_beside_its_list_and_follows_the_cursor(
     shop = fill(engine)
     async with side_by_side(path, clock, size=WIDE) as pilot:
         for task in (shop.failed, shop.pending):
-            await go_to(pilot, "4", task)
+            await go_to(pilot, "5", task)
             await until(pilot, lambda task=task: short_id(task) in beside(pilot))  # type: ignore[misc]
         assert "STATE" in text(pilot)
         await pilot.press("tab")
@@ -58,7 +58,7 @@ async def test_only_the_task_on_which_the_cursor_rests_is_read(
 ) -> None:
     tasks = [engine.spawn_task(name="send", params=place).task_id for place in range(6)]
     async with side_by_side(path, clock, size=WIDE) as pilot:
-        await go_to(pilot, "4", tasks[5])
+        await go_to(pilot, "5", tasks[5])
         await until(pilot, lambda: short_id(tasks[5]) in beside(pilot))
         wanted: list[str | None] = []
         app = monitor(pilot)
@@ -82,7 +82,7 @@ async def test_a_task_whose_dialog_was_opened_before_the_cursor_rested_is_shown_
 ) -> None:
     shop = fill(engine)
     async with side_by_side(path, clock, size=WIDE) as pilot:
-        await go_to(pilot, "4", shop.pending)
+        await go_to(pilot, "5", shop.pending)
         await until(pilot, lambda: short_id(shop.pending) in beside(pilot))
         await pilot.press("p")  # Now only what is asked for is read.
         monkeypatch.setattr(panes, "_FOLLOW_SECONDS", 2.0)  # Longer than it takes to open a dialog.

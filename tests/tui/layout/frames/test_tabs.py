@@ -72,7 +72,7 @@ async def test_the_tab_of_the_leases_counts_only_those_in_danger(
     started(engine, lease=60, name="load", params=None)
     started(engine, lease=600, name="ship", params=None)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         assert "2 Leases  " in text(pilot)
         clock.advance(50)
         await pilot.press("r")

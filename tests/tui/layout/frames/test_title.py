@@ -21,8 +21,8 @@ async def test_trouble_that_no_commit_tells_of_is_shown_above_a_list_and_a_task(
 ) -> None:
     started(engine, lease=60, name="build", params=None)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
-        assert "no alarm" in title(pilot)
+        await pilot.press("5")
+        assert "✓ no problems" in title(pilot)
         clock.advance(3_600)
         await until(pilot, lambda: "■ critical" in title(pilot))
         await pilot.press("enter")
@@ -42,7 +42,7 @@ async def test_a_verdict_that_is_overdue_is_not_shown_though_the_list_is_live(
 
     may_judge.set()
     async with running(path, clock, open_source=lambda: Slow(path, clock=clock)) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         may_judge.clear()
         try:
             clock.advance(60)
@@ -50,7 +50,7 @@ async def test_a_verdict_that_is_overdue_is_not_shown_though_the_list_is_live(
             await says(pilot, "? unchecked  ● live")
         finally:
             may_judge.set()
-        await says(pilot, "no alarm  ● live")
+        await says(pilot, "✓ no problems  ● live")
 
 
 async def test_below_a_dialog_the_title_says_when_the_view_was_read(
@@ -58,7 +58,7 @@ async def test_below_a_dialog_the_title_says_when_the_view_was_read(
 ) -> None:
     fill(engine)
     async with running(path, clock) as pilot:
-        await pilot.press("4", "question_mark")
+        await pilot.press("5", "question_mark")
         read_at = f"‖ as of {clock().astimezone():%H:%M:%S}"
         assert read_at in title(pilot)
         clock.advance(3)

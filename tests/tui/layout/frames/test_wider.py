@@ -30,7 +30,7 @@ async def test_a_parameter_that_is_cut_keeps_the_part_that_differs(path, engine,
     spawn_photos(engine)
     fail(engine)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         rows = [line for line in text(pilot).splitlines() if "resize_photo" in line]
         assert len(set(rows)) == len(rows) > 10
         assert "…29" in rows[0]

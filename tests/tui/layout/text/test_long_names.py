@@ -62,7 +62,7 @@ def breaches(pilot):
 
 
 async def open_row(pilot, words):
-    await pilot.press("4")
+    await pilot.press("5")
     shown = table(pilot)
     shown.move_to(next(key for key, row in shown.rows.items() if words in "".join(map(plain, row.cells))))
     await caught_up(pilot)
@@ -80,7 +80,7 @@ async def test_both_rules_hold_in_every_view(path, engine, clock, size):
         engine.emit_event(event_name=event, payload=None, actor="ada")
     found = []
     async with running(path, clock, size=size) as pilot:
-        for keys in [*(spec.key for spec in VIEW_SPECS), "7 t", "6 slash t e n enter"]:
+        for keys in [*(spec.key for spec in VIEW_SPECS), "6 t", "7 slash t e n enter"]:
             await pilot.press(*keys.split())
             found += breaches(pilot)
         for words in "acme", "1203", "=50":
@@ -98,7 +98,7 @@ async def test_columns_stay_in_place_when_the_longest_name_leaves_the_list(path,
         name="remind", params=None, queue=f"{QUEUES[0]}-backlog", available_after=timedelta(hours=1)
     )
     async with running(path, clock, size=(200, 50)) as pilot:
-        await pilot.press("3")
+        await pilot.press("4")
         shown = table(pilot)
         before = [shown.width_of(index) for index in range(len(shown.all_columns))]
         engine.cancel_task(longest.task_id)

@@ -121,39 +121,39 @@ async def test_every_dialog_shows_long_names_whole_or_tells_them_apart(
             check(pilot, *names, **listed)
             await leave(pilot)
 
-        await go_to(pilot, "4", failed)
+        await go_to(pilot, "5", failed)
         for key in "RKO":
             await visit(key, INVOICE, "id=1201")
-        await go_to(pilot, "4", newest[IMPORT])
+        await go_to(pilot, "5", newest[IMPORT])
         for key in "cxXW":
             await visit(key, IMPORT, "globex")
-        await go_to(pilot, "4", booking)
+        await go_to(pilot, "5", booking)
         await visit("i", BOOKING)
-        await go_to(pilot, "4", newest[INVOICE])
+        await go_to(pilot, "5", newest[INVOICE])
         await visit("w", INVOICE)
         await pilot.press("enter")
         await visit("m", INVOICE)
-        await go_to(pilot, "4", given)
+        await go_to(pilot, "5", given)
         await pilot.press("enter")
         await visit("H", SHIPPING, STEPS[0])
 
-        await go_to_row(pilot, "7", "ConnectionError")
+        await go_to_row(pilot, "6", "ConnectionError")
         await visit("R", INVOICE, CREDIT_NOTE, row=r"(\S+) \S*id=\d+ \w{8} ", count=2)
 
-        await go_to_row(pilot, "8", "Is the amount right?")
+        await go_to_row(pilot, "4", "Is the amount right?")
         await visit("i", REVIEW)
-        await go_to_row(pilot, "8", EVENTS[0])
+        await go_to_row(pilot, "4", EVENTS[0])
         await visit("e", REFUND, EVENTS[0], "wait_for_manager_approval")
         await visit("*e", *EVENTS, row=r"billing\.refund\S*8812\d", count=len(EVENTS))
 
-        await pilot.press("6", "tab")
+        await pilot.press("7", "tab")
         for key in "ED":
             await visit(key, f"{NAMESPACES[0]}/{KEYS[0]}")
         await visit("*D", *KEYS, row=r"(\S*\d{4}\S*last_invoice)", count=len(KEYS))
 
-        await go_to_row(pilot, "0", QUEUES[0])
+        await go_to_row(pilot, "2", QUEUES[0])
         await visit("z", QUEUES[0])
-        await pilot.press("4")
+        await pilot.press("5")
         await visit("f", FILTER)
         for key, typed, *names in [(":", "billing.tasks", INVOICE, CREDIT_NOTE), (":", "tenant", *KEYS)]:
             await pilot.press(key)
@@ -175,7 +175,7 @@ async def test_a_dialog_grows_only_for_its_names_and_does_not_shrink(engine, pat
     fill_company(engine, clock)
     short = engine.spawn_task(name="ping", params=None).task_id
     async with running(path, clock, size=(200, 50)) as pilot:
-        await go_to(pilot, "4", short)
+        await go_to(pilot, "5", short)
         await pilot.press("c")
         assert width(pilot) == USUAL_WIDTH
         await pilot.press("escape", ":")
@@ -198,14 +198,14 @@ async def test_choices_and_payload_stay_visible_however_long_the_names_are(engin
     for number in range(8):
         wait(engine, HUGE.format(f"approved_{number}"), name=names[0])
     async with running(path, clock) as pilot:
-        await pilot.press("7", "R", "down")
+        await pilot.press("6", "R", "down")
         await says(pilot, "resume, and keep", "start from scratch", "to continue")
         check(pilot, row=r"rerun from step (\S+)", count=2)
         await pilot.resize_terminal(200, 50)
         await says(pilot, *(f"rerun from step {name}" for name in names), f"{names[0]} number=")
         await pilot.resize_terminal(80, 24)
         await leave(pilot)
-        await pilot.press("8")
+        await pilot.press("4")
         for keys in ("e", "*e"):
             await pilot.press(*keys)
             editor = pilot.app.screen.query_one("#payload")

@@ -49,7 +49,7 @@ async def test_hostile_text_is_shown_as_it_is_in_every_view(
             await pilot.press(view.key)
             await says(pilot, "[b]x[/]")
             assert "\x1b" not in text(pilot)
-        await go_to(pilot, "4", failed)
+        await go_to(pilot, "5", failed)
         await says(pilot, "[b]x[/]")
         await pilot.press("R")
         await pilot.press("down")
@@ -65,7 +65,7 @@ async def test_hostile_text_is_shown_as_it_is_in_every_view(
         await says(pilot, "why attempt 1 failed", f"{SEEN}: {SEEN}")
         await pilot.press("escape", "c")
         await says(pilot, f"only a task that has not ended can be cancelled: {SEEN}")
-        await go_to(pilot, "5", f"awaited\0{EVIL}")
+        await go_to(pilot, "8", f"awaited\0{EVIL}")
         await pilot.press("e")
         await says(pilot, "Emit an event", "Wakes 1 run", f"{SEEN} {waiting[-8:]}")
         assert monitor(pilot).trouble is None

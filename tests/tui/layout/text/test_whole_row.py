@@ -31,7 +31,7 @@ async def test_the_row_follows_the_cursor_until_the_left_arrow(path, engine, clo
     for episode in ("E01", "E02"):
         waiting(engine, episode)
     async with running(path, clock, size=(80, 24)) as pilot:
-        await pilot.press("8")
+        await pilot.press("4")
         before = text(pilot)
         await pilot.press("right")
         for _ in range(2):
@@ -46,7 +46,7 @@ async def test_the_row_follows_the_cursor_until_the_left_arrow(path, engine, clo
 async def test_secrets_stay_hidden_and_markup_stays_text(path, engine, clock):
     waiting(engine, "E01", {"password": "hunter2", "note": "[b]x[/] [/no]\x1b[2J"})
     async with running(path, clock, size=(80, 24)) as pilot:
-        await pilot.press("4", "right")
+        await pilot.press("5", "right")
         shown = text(pilot)
     assert '"password": "[hidden]"' in shown
     assert "[b]x[/] [/no]" in shown
@@ -59,7 +59,7 @@ async def test_the_hint_appears_only_for_a_cut_row_and_the_help_has_both_keys(pa
     clock.advance(1)
     engine.spawn_task(name="very_long_name_" * 13, params=None)
     async with running(path, clock, size=(200, 80)) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         assert "→ whole row" in text(pilot)
         await pilot.press("down")
         assert "→ whole row" not in text(pilot)
@@ -87,7 +87,7 @@ async def test_every_list_shows_the_cut_cells_of_its_row(path, engine, clock):
     assert len(seen) >= 5
 
 
-@pytest.mark.parametrize("key", ["4", "7"])
+@pytest.mark.parametrize("key", ["5", "6"])
 async def test_a_long_error_is_whole_or_shows_that_it_was_cut(path, engine, clock, key):
     engine.spawn_task(name="payout", params=None, max_attempts=1)
     task = claim(engine)

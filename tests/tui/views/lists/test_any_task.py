@@ -351,9 +351,9 @@ async def test_a_file_of_1_3_0_with_values_that_are_none_is_shown(
             await pilot.press(view.key)
             await until(pilot, lambda: monitor(pilot).main.view.snapshot is not None)
             assert monitor(pilot).trouble is None, view.name
-        await pilot.press("4")
+        await pilot.press("5")
         for key in table(pilot).keys[:4]:
-            await go_to(pilot, "4", key)
+            await go_to(pilot, "5", key)
             await pilot.press("enter")
             await until(pilot, lambda: monitor(pilot).main.view.id == "detail" and table(pilot).row_count > 0)
             assert monitor(pilot).trouble is None

@@ -112,7 +112,7 @@ async def test_the_audit_is_filtered_and_leads_to_the_task(
         await until(pilot, lambda: rows_shown(pilot) == 1)
         assert monitor(pilot).main.view.copied() == acted[0]
         await pilot.press("enter")
-        await says(pilot, "○ pending   job", acted[0][-8:])
+        await says(pilot, "○ ready   job", acted[0][-8:])
         await pilot.press("escape")
         await says(pilot, "filter action:req")
         await pilot.press("slash", *"x ator:y", "enter")
@@ -146,7 +146,7 @@ async def test_an_action_on_many_is_one_entry_that_leads_to_its_tasks(
     for number in range(3):
         engine.spawn_task(name=f"flood{number}", params=None)
     async with running(path, clock, size=(120, 24)) as pilot:
-        await pilot.press("4", "slash", *"name:flood*", "enter")
+        await pilot.press("5", "slash", *"name:flood*", "enter")
         await until(pilot, lambda: rows_shown(pilot) == 3)
         await pilot.press("asterisk", "c")
         await says(pilot, "Type 3 to continue")

@@ -83,8 +83,8 @@ async def test_a_key_that_a_view_has_no_use_for_is_answered(
     async with running(path, clock) as pilot:
         for view_key, key, said in (
             ("1", "s", "cannot be sorted"),
-            ("6", "S", "cannot be sorted"),
-            ("4", "t", "has only one layout"),
+            ("7", "S", "cannot be sorted"),
+            ("5", "t", "has only one layout"),
         ):
             await pilot.press(view_key, key)
             await says(pilot, f"✗ this view {said}")

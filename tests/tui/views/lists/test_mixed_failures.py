@@ -151,7 +151,7 @@ async def test_an_error_that_is_retried_looks_different_from_one_that_is_over(pa
     fail(engine, clock, "charge", "TimeoutError: slow", retry_in=100)
     async with running(path, clock) as pilot:
         await says(pilot, "last 10m: 1 done  2 failed attempts")
-        await pilot.press("7")
+        await pilot.press("6")
         await says(pilot, "mail: all have completed")
         assert "↻ 1 TimeoutError" in unbroken(pilot)
         assert "✓ OSError" in unbroken(pilot)
@@ -161,7 +161,7 @@ async def test_an_error_is_past_once_its_task_has_failed_with_another(path, engi
     fail(engine, clock, "sync", "TimeoutError: slow", retry_in=1)
     engine.fail_run(run_id=claim(engine).run_id, reason={"type": "ValueError", "message": "no price"})
     async with running(path, clock) as pilot:
-        await pilot.press("7")
+        await pilot.press("6")
         await says(pilot, "sync: 1 task failed")
         assert "1 ValueError" in unbroken(pilot)
         assert "past TimeoutError" in unbroken(pilot)

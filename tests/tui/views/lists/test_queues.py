@@ -115,7 +115,7 @@ async def test_queues_say_what_grows_what_stands_and_since_when(
     for _ in range(12):
         engine.spawn_task(name="b", params=None, queue="grows")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "0", "stuck")
+        await go_to(pilot, "2", "stuck")
         await says(pilot, "not moving", "6m", "grows", "READY", "DRAINS IN")
         assert table(pilot).keys == ("grows", "stuck")
         await tick(pilot, clock, 60)
@@ -143,7 +143,7 @@ async def test_the_queue_that_is_backed_up_has_the_first_and_longest_bar(
         engine.spawn_task(name="send", params=None, queue="mail")
     claim(engine, queue="mail")
     async with running(path, clock, size=size) as pilot:
-        await pilot.press("0")
+        await pilot.press("2")
         await says(pilot, "Live and failed tasks", "████████▓")
         above, below = text(pilot).split("Live and failed tasks")
         assert re.search(r"mail +send .* 12 +█{11}▓[ │]*\n.*idle +later .* 1 +░\s", below)
@@ -161,7 +161,7 @@ async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_
     for number in range(30):
         engine.spawn_task(name=f"job_{number:02}", params=None, queue=f"queue_{number:02}")
     async with running(path, clock, size=(120, 35)) as pilot:
-        await pilot.press("0")
+        await pilot.press("2")
         await says(pilot, "job_00", "tab task names")
         assert "job_29" not in text(pilot)
         await pilot.press("tab", "end")
@@ -171,7 +171,7 @@ async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_
         assert target.queue == "queue_29"
         await pilot.press("enter")
         await says(pilot, "name:job_29", "queue:queue_29")
-        await pilot.press("0", "tab")
+        await pilot.press("2", "tab")
         assert table(pilot).id == "queue-names"
         await pilot.resize_terminal(80, 24)
         await says(pilot, "Live and failed tasks", "queue_00")
@@ -183,7 +183,7 @@ async def test_a_filter_narrows_the_bars_and_stands_in_the_frame_of_the_queues(
     engine.spawn_task(name="send", params=None, queue="[b]mail")
     engine.spawn_task(name="resize", params=None, queue="photos")
     async with running(path, clock, size=(120, 35)) as pilot:
-        await pilot.press("0")
+        await pilot.press("2")
         await says(pilot, "resize")
         await pilot.press("slash", *"[b]", "enter")
         await says(pilot, "send", "1 match")
@@ -225,5 +225,5 @@ async def test_each_queue_shows_the_backlog_and_the_rate_of_its_names_over_the_l
     assert [*filter(None, mail.ended)] == [5, 37]
     assert (len(mail.ended), mail.is_shared, crm.is_shared, erp.ended) == (60, False, True, crm.ended)
     async with running(path, clock, size=(200, 50)) as pilot:
-        await go_to(pilot, "0", "mail")
+        await go_to(pilot, "2", "mail")
         await says(pilot, "Backlog of mail  peak 47", "Ended per minute in mail  peak 37", " ≤9", "bounce")

@@ -120,7 +120,7 @@ async def test_a_long_error_gets_the_room_and_leaves_its_countdown_whole(path, e
     message = "the endpoint has gone away, and so has the one that should have replaced it"
     fail(engine, message)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "…; next in 15m")
         await pilot.resize_terminal(175, 24)
         await says(pilot, f"{message}; next in 15m")
@@ -165,7 +165,7 @@ def test_a_row_without_a_reported_step_says_where_its_task_is(
     assert f"| {words} |" in listed(tasks_with(), path, clock)
 
 
-@pytest.mark.parametrize(("key", "label"), [("2", "EXPIRES IN"), ("4", "NOW"), ("9", "DOING")])
+@pytest.mark.parametrize(("key", "label"), [("3", "EXPIRES IN"), ("5", "NOW"), ("3", "DOING")])
 async def test_no_column_moves_when_a_step_begins(path, engine, clock, key, label) -> None:
     task = started(engine, name="load")
     async with running(path, clock) as pilot:

@@ -82,7 +82,7 @@ async def test_branches_fold_and_the_cursor_that_moves_is_marked(
     for name, value in (("feeds.rss", 12), ("feeds.api", 71)):
         engine.set_state(namespace=name, key="cursor", value=value)
     async with running(path, clock) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "▾ feeds.", "  api", "  rss", "enter fold")
         await pilot.press("enter")
         await gone(pilot, "  rss")
@@ -102,7 +102,7 @@ async def test_branches_fold_and_the_cursor_that_moves_is_marked(
 async def test_a_long_value_is_searched(path: Address, engine: DurableEngine, clock: ManualClock) -> None:
     engine.set_state(namespace="feeds", key="list", value=[f"item {number}" for number in range(200)])
     async with running(path, clock) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "list")
         await pilot.press("enter", "enter")
         await says(pilot, '"item 0"', "/ search")
@@ -129,7 +129,7 @@ async def test_the_key_that_changed_last_is_named(
 ) -> None:
     engine.set_state_many(namespace="feeds", items={"first": 1, "[b]second": 1, "third": 1})
     async with running(path, clock, size=size) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "third")
         assert "changed last" not in text(pilot)
         for key in ("[b]second", "first"):
@@ -146,7 +146,7 @@ async def test_a_long_key_that_changed_last_keeps_the_word_that_differs(
         key = f"shipments-that-were-cleared-by-customs-at-the-{port}-terminal-of-the-harbour-of-bergen"
         engine.set_state(namespace="feeds", key=key, value=1)
     async with running(path, clock, size=(80, 24)) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "changed last")
         [line] = (each for each in text(pilot).splitlines() if "changed last" in each)
         assert "…south" in line

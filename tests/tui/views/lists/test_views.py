@@ -94,7 +94,7 @@ async def test_escape_leads_back_to_where_a_list_was_opened(
         await says(pilot, "2 failed tasks", "filter error:KeyError")
         await pilot.press("escape")
         await says(pilot, "Needs attention")
-        await pilot.press("7")
+        await pilot.press("6")
         await says(pilot, "2 failed tasks")
         await gone(pilot, "filter error:KeyError")
 
@@ -119,7 +119,7 @@ async def test_the_counts_and_the_lists_of_one_look_agree_under_a_writer(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         for place in range(60):
             engine.spawn_task(name="job", params=place)
             await pilot.pause(0.01)
@@ -137,12 +137,12 @@ async def test_leases_count_down_and_say_what_happens_at_zero(
     engine.spawn_task(name="fragile", params=None, max_reclaims=0)
     engine.claim_task(worker_id="web2:1:1", timeout_secs=8)
     async with running(path, clock) as pilot:
-        await pilot.press("2")
+        await pilot.press("3")
         await says(pilot, "8s", "fragile", "fails", "1m 00s", "resize_image", "runs again")
         await tick(pilot, clock, 12)
         await says(pilot, "overdue 4s", "fails", "48s")
         assert "-" not in "".join(line[:12] for line in text(pilot).splitlines()[4:8])
-        await go_to(pilot, "2", table(pilot).keys[1])
+        await go_to(pilot, "3", table(pilot).keys[1])
         await says(pilot, f"resize_image resize_image  {shop.running[-8:]}  worker web1:4711:1")
 
 
@@ -153,7 +153,7 @@ async def test_tasks_filter_sort_and_page(
         clock.advance(1)
         engine.spawn_task(name="bulk", params={"place": place}, queue="mail", priority=place % 3)
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "1 to 200 of 213", "newest first", "n next page")
         await pilot.press("n")
         await says(pilot, "201 to 213 of 213", "b page back")
@@ -172,7 +172,7 @@ async def test_task_detail_shows_a_wait_and_outlives_its_task(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", shop.waiting)
+        await go_to(pilot, "5", shop.waiting)
         await pilot.press("enter")
         await says(pilot, "◐ approval", f"waits for {EVENT}", "· receipt", "key ord_1", "10m")
         engine.cancel_task(shop.waiting)
@@ -190,7 +190,7 @@ async def test_a_frozen_list_is_read_only_on_request_and_then_says_which_row_has
     path, shop, engine, clock
 ):
     async with running(path, clock) as pilot:
-        await pilot.press("2")
+        await pilot.press("3")
         await says(pilot, "1m 00s", "● live")
         await pilot.press("p")
         engine.cancel_task(shop.running)
@@ -211,12 +211,12 @@ async def test_a_row_that_left_while_its_list_was_out_of_sight_leaves_no_ghost(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("2")
+        await pilot.press("3")
         await until(pilot, lambda: len(table(pilot).keys) == 1)
-        await pilot.press("9")
+        await pilot.press("3")
         engine.cancel_task(shop.running)
         await tick(pilot, clock, 40)
-        await pilot.press("2")
+        await pilot.press("3")
         await says(pilot, "No leases: no task is running.")
         assert table(pilot).ghost is None
 
@@ -228,7 +228,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
     engine.emit_event(event_name="noted", actor="ann@web1")
     scheduled(engine)
     async with running(path, clock, size=size) as pilot:
-        opened = {"1": "?v", "2": "x", "3": "c", "5": "e", "7": "R", "8": "e"}
+        opened = {"1": "?v", "3": "x", "4": "c", "8": "e", "6": "R"}
         for number in (view.key for view in VIEW_SPECS):
             keys = opened.get(number, "")
             await pilot.press(number)
@@ -237,7 +237,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
                 await pilot.press("question_mark" if key == "?" else key)
                 assert len(pilot.app.screen_stack) == 2
                 await pilot.press("escape")
-        await go_to(pilot, "4", shop.failed)
+        await go_to(pilot, "5", shop.failed)
         await pilot.press("R", "escape", "enter")
         await until(pilot, lambda: getattr(table(pilot).record, "failure", None))
         await pilot.press("enter", "escape", "1")
@@ -257,7 +257,7 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
             "running tasks, their workers",
             *(view.label for view in VIEW_SPECS),
         )
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "1 to 8 of 8")
         await pilot.press("v", "down", "enter")
         await says(pilot, "◆ awaited")
@@ -284,14 +284,14 @@ async def test_a_file_of_1_3_0_is_shown_as_it_is_and_its_actions_are_refused(
     before = store.read_bytes()
     async with running(store, clock) as pilot:
         await says(pilot, "dura 1.3.0: actions need `dura upgrade`")
-        await pilot.press("4")
+        await pilot.press("5")
         await until(pilot, lambda: rows_shown(pilot) > 0)
         view = monitor(pilot).main.view
         assert isinstance(view, TasksView)
         page = view.snapshot.tasks if view.snapshot else None
         assert page is not None
         live = next(task for task in page.tasks if task.state in ("pending", "running", "sleeping"))
-        await go_to(pilot, "4", live.task_id)
+        await go_to(pilot, "5", live.task_id)
         await pilot.press("c")
         await says(pilot, "✗ cancel is refused: a store of dura 1.3.0", "dura upgrade")
     assert store.read_bytes() == before
@@ -302,8 +302,8 @@ async def test_no_color_leaves_glyphs_and_words(
 ) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     async with running(path, clock) as pilot:
-        await pilot.press("4")
-        await says(pilot, "○ pending", "✗ failed")
+        await pilot.press("5")
+        await says(pilot, "○ ready", "✗ failed")
         for strip in pilot.app.screen._compositor.render_strips():
             for segment in strip.apply_filter(pilot.app._filters[-1], pilot.app.screen.background_colors[1]):
                 assert (

@@ -100,7 +100,7 @@ async def test_a_gone_worker_that_holds_something_comes_first_and_its_run_can_be
     dead = dead_worker()
     run = hold(engine, dead, lease=30, name="lost")
     async with running(path, clock, size=(100, 24)) as pilot:
-        await go_to(pilot, "9", f"run\0{run}")
+        await go_to(pilot, "3", f"run\0{run}")
         keys = [key.replace("\0", " ") for key in table(pilot).keys]
         assert keys[0] == f"worker {dead}"
         await says(pilot, "✗ gone", "● alive", "? unknown", "3 workers", "1 gone", "2 leases", "30s")
@@ -120,9 +120,9 @@ async def test_enter_goes_to_the_task_that_is_held(
     hold(engine, "a", name="charge_order")
     settle(engine, "idle")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "9", "worker\0idle")
+        await go_to(pilot, "3", "worker\0idle")
         await gone(pilot, "enter open")
-        await go_to(pilot, "9", "worker\0a")
+        await go_to(pilot, "3", "worker\0a")
         await says(pilot, "enter open")
         assert "worker a" in monitor(pilot).main.view.describe()
         assert "x extend" not in text(pilot)
@@ -138,7 +138,7 @@ async def test_a_lost_run_is_reported_below_the_worker_that_lost_it_and_in_its_t
     assert claim(engine, worker_id="web2:77:1").run_id == run
     clock.advance(12)
     async with running(path, clock, size=(100, 24)) as pilot:
-        await go_to(pilot, "9", f"lost\0{run}")
+        await go_to(pilot, "3", f"lost\0{run}")
         await says(pilot, "✗ import_catalog → web2:77", "lost by web1:90, resumed by web2:77", "12s")
         await pilot.press("enter")
         await says(pilot, "lost by", "web1:90, resumed by web2:77", "00:00:10")
@@ -153,7 +153,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
     kill_pool_during_load(path, task, lease_seconds=300, now=clock())
     clock.advance(240)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task)
+        await go_to(pilot, "5", task)
         await pilot.press("enter")
         await says(
             pilot,
@@ -176,6 +176,6 @@ async def test_a_task_names_the_declared_step_that_a_worker_is_at(
     claim(engine, worker_id="web1:90:1", timeout_secs=300)
     clock.advance(240)
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", task)
+        await go_to(pilot, "5", task)
         await pilot.press("enter")
         await says(pilot, "in step fetch for 4m", "lease ends in 1m 00s")

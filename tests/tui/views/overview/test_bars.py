@@ -87,9 +87,9 @@ async def test_80_columns_have_a_bar_for_a_retry_and_name_both_attempts(path, en
     failed_twice(engine, clock)
     clock.advance(300)
     async with running(path, clock) as pilot:
-        await pilot.press("3")
-        await says(pilot, " ━━", "attempt 3/10; OSError in attempt 2: no route", "attempt 3 of 10 due")
         await pilot.press("4")
+        await says(pilot, " ━━", "attempt 3/10; OSError in attempt 2: no route", "attempt 3 of 10 due")
+        await pilot.press("5")
         await says(pilot, "OSError in attempt 2: no route", "next in 5m")
 
 
@@ -116,7 +116,7 @@ async def test_a_run_that_resumes_is_not_shown_as_a_new_attempt(path, engine, cl
     # A worker does this with a task that needs newer code.
     settle_and_claim.settle(engine.database, Settlement.interruption(claim(engine), 600))
     async with running(path, clock) as pilot:
-        await pilot.press("3")
+        await pilot.press("4")
         await says(pilot, "its time to resume", " due ")
         assert "attempt 3 of 10 due" not in text(pilot)
 
@@ -126,9 +126,9 @@ async def test_no_list_cuts_a_count_of_steps(path, engine, clock) -> None:
     finish_steps(engine, started(engine, name="import_" * 9, steps=steps), 116)
     async with running(path, clock) as pilot:
         await says(pilot, "━━━━━─ 116/120")
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "NOW", "━━─ 116/120")
-        await pilot.press("2")
+        await pilot.press("3")
         await says(pilot, "EXPIRES IN", "116/120  in page 116")
         assert pilot.app.main.panes.views["leases"].want().tasks.limit == MAX_LEASES_WITH_STEPS
 

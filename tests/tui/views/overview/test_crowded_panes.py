@@ -61,7 +61,7 @@ async def test_the_newest_namespace_is_highlighted_only_if_that_is_certain(path,
         engine.set_state(namespace=namespace, key="a", value=1)
         clock.advance(60)
     async with running(path, clock) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, "prices")
         ages = {row.record.path: plain(row.cells[-1]) for row in table(pilot).rows.values()}
         assert ages == {"feeds.": "1m", "feeds.api": "1m", "feeds.rss": "3m", "prices": "2m"}
@@ -90,6 +90,6 @@ async def test_state_cuts_no_name_while_the_screen_has_room(path, engine, clock,
         clock.advance(1)
         engine.set_state(namespace=namespace, key=key, value=1)
     async with running(path, clock, size=size) as pilot:
-        await pilot.press("6")
+        await pilot.press("7")
         await says(pilot, f"Keys of {namespace}", f"{namespace} / {KEYS[0]}")
         await until(pilot, lambda: re.search(rf"{namespace} +4 ", text(pilot)))

@@ -29,8 +29,8 @@ ROWS: Final = 43
 """What a screen has at least of a longer list."""
 
 VIEWS: Final[dict[str, Callable[[Store], Lines]]] = {
-    "1": in_sql.overview, "2": in_sql.leases, "3": in_sql.sleeping, "4": in_sql.tasks, "5": in_sql.events, "6": in_sql.state,
-    "7": in_sql.failures, "8": in_sql.approvals, "9": in_sql.workers, "0": in_sql.queues, "a": in_sql.audit,
+    "1": in_sql.overview, "3": in_sql.leases, "4": in_sql.sleeping, "5": in_sql.tasks, "8": in_sql.events, "7": in_sql.state,
+    "6": in_sql.failures, "2": in_sql.queues, "a": in_sql.audit,
 }  # fmt: skip
 
 _MORE: Final = re.compile(r"↓ \d+ more")
@@ -107,7 +107,7 @@ async def test_every_number_is_what_sql_finds(
             assert shown(pilot)["Chart"] == in_sql.chart(store, period)
 
         # What only the latest attempts are read for is exact, or says that it is a lower bound.
-        await pilot.press("7", "t")
+        await pilot.press("6", "t")
         await says(pilot, "before any step")
         for line in shown(pilot)["LiveTable"]:
             tasks, attempts, name, *_ = line.replace("past", "0", 1).split()

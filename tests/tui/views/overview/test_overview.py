@@ -251,7 +251,7 @@ async def test_an_empty_store_says_how_to_begin(
     async with running(path, clock, size=(120, 50)) as pilot:
         await says(pilot, "There are no tasks yet.", "No worker is running.", "Press o to start a task.")
         assert text(pilot).count("╭") == 1
-        await pilot.press("enter", "tab", "j", "4", "1")
+        await pilot.press("enter", "tab", "j", "5", "1")
         living_pool(engine)
         await says(pilot, "A worker is running.")
         await pilot.press("o")

@@ -12,7 +12,7 @@ async def test_a_wake_starts_a_debounced_task_and_warns_one_that_waits_for_its_r
     site.spawn("fetch", "acme", meta={"user": "[red]ann"})
     site.work()
     async with running(path, clock, size=(100, 24)) as pilot:
-        await pilot.press("3")
+        await pilot.press("4")
         await says(pilot, "◷ debounce", "1 spawn of site:[bold]docs", "‖ rate", "crm:acme (1 per 1m)")
         await pilot.press("j", "w")
         await says(pilot, "Wake fetch", "gives up its reserved start")
@@ -34,7 +34,7 @@ async def test_enter_leads_from_a_notice_to_its_task(site, path, clock):
     site.spawn("broken")
     site.work()
     async with running(path, clock) as pilot:
-        await pilot.press("4")
+        await pilot.press("5")
         await says(pilot, "tell")
         await pilot.press("enter")
         await says(pilot, "notice of broken")

@@ -17,6 +17,6 @@ async def test_long_names_leave_room_for_the_charts_at_80_columns(path, engine, 
         record(engine, region, [period(engine, 600, completed=30, owed=40)])
     living_pool(engine)
     async with running(path, clock, size=(80, 24)) as pilot:
-        await go_to(pilot, "0", f"{stem}-eu")
+        await go_to(pilot, "2", f"{stem}-eu")
         await says(pilot, "BACKLOG", "ENDED", "▁▇")
         assert ("…" in text(pilot).splitlines()[4]) == (len(stem) > 33)

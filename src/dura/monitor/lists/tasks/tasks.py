@@ -91,20 +91,15 @@ class StepTotals:
     """Number of the latest completed tasks, of any name, that are read."""
     _COUNTED: Final = 5
     """Maximum number of completed tasks per name whose steps are counted."""
-    _MAX_SPREAD_FACTOR: Final = 2
-    """A name is in `varying` if one of its tasks had more than this many times the steps of another."""
 
     def __init__(self) -> None:
         self._totals: dict[str, int | None] = {}
         self._read_at: datetime | None = None
-        self.varying: set[str] = set()
-        """The names whose tasks differ widely in their numbers of steps, as of the last call of `of`."""
 
     def of(self, tx: ReadTransaction, names: set[str]) -> dict[str, int | None]:
         """Return the estimated number of steps for each task name, or None for a name without an estimate."""
         if self._read_at is None or not timedelta() <= tx.moment - self._read_at < self._KEPT:
             self._totals.clear()
-            self.varying.clear()
             self._read_at = tx.moment
         if missing := names - self._totals.keys():
             sql = latest_tasks("t.task_name, t.task_id", State.COMPLETED)
@@ -117,8 +112,6 @@ class StepTotals:
             for each, found in latest.items():
                 taken = [next(steps) or 0 for _ in found] or [0]
                 self._totals[each] = median_high(taken) or None
-                if max(taken) > self._MAX_SPREAD_FACTOR * max(min(taken), 1):
-                    self.varying.add(each)
         return self._totals
 
 
@@ -156,7 +149,6 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], caches: Caches) -> tup
             latest_step=latest.get(row["task_id"]),
             is_replaced=bool(row["replaced_by"] or row["replaced_at"]),
             undone=row["undone"] or 0,
-            steps_vary=steps is None and row["name"] in caches.step_totals.varying,
             is_outdated=row["task_id"] in outdated,
             **left.get(row["task_id"], Left()),
         )
@@ -272,7 +264,7 @@ def ambiguous_id(part: str, found: Sequence[TaskRow]) -> str:
 
 _NEXT_WIDTH: Final = 19
 
-MAX_METER_CELLS: Final = len("━━━─── 1000000 of ~1000000")
+MAX_METER_CELLS: Final = len("━━━─── 1000000/1000000")
 """The maximum width of a `steps_meter` column, large enough that no count is cut. Shorter texts take less."""
 
 _BAR_CELLS: Final = 6
