@@ -11,12 +11,15 @@ from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.monitor.problems.collect import with_verdict
 from dura.monitor.recent_changes import AUDIT
-from dura.records import Snapshot, Want
-from dura.records.monitor.queries import DueQuery
+from dura.records import Snapshot, TaskQuery, Want
 from dura.redaction import Redaction
 
 OVERVIEW: Final = replace(
-    with_verdict(Want(times=True, waiting=True)), audit_query=AUDIT, leases=20, tasks=DueQuery(limit=20)
+    with_verdict(Want(waiting=True, queue_history=True, period="1h")),
+    audit_query=AUDIT,
+    leases=20,
+    tasks=TaskQuery(state="running", sort="due", limit=20),
+    sleepers=20,
 )
 """The data that the overview needs. It is defined here because importing `views` would load Textual."""
 

@@ -1,122 +1,194 @@
-"""Bar charts of completed tasks and failed attempts: a large one with axes, and a one-line sparkline."""
+"""Charts of completed tasks and failed attempts: a large one with a time axis, and one of a single line.
+
+Failures are red in both. Without colours, they point downwards in the large chart, and are `x` in the small one.
+"""
 
 from collections.abc import Sequence
+from dataclasses import replace
+from datetime import timedelta
+from functools import lru_cache, partial
 from math import ceil
 from typing import Final
 
 from rich.text import Text
 from textual.widget import Widget
 
-from dura.monitor.format.cells import FAINT, Cell, cell, settled_bars
-from dura.monitor.format.format_values import compact
+from dura.base.text.display import number
+from dura.base.text.display_zone import in_zone
+from dura.monitor.format.cells import FAINT, Cell, bars, cell
+from dura.monitor.format.format_values import at_least
 from dura.monitor.format.print_tables import lines
-from dura.monitor.store_summary import settled, settled_counts
-from dura.parsing.durations import duration
-from dura.records import Throughput
-from dura.records.monitor.queries import Period
-from dura_tui.widgets.live_table import set_title
+from dura.monitor.format.table import CellContext, Column
+from dura.records import QueueRow, Throughput
+from dura_tui.widgets.live_table import LiveTable, Row, set_title
 
-PERIODS: Final[dict[Period, str]] = {"10m": "10 minutes", "1h": "1 hour", "24h": "24 hours"}
-"""The label of each period that the chart can show."""
+COMPLETED: Final = "color(67)"
+"""The colour of completed tasks: the themes' muted blue, beside which red stands out."""
 
-_HALVES: Final[dict[Period, str]] = {"10m": "5 minutes", "1h": "30 minutes", "24h": "12 hours"}
+MIN_CHART_LINES: Final = 6
 
+LAST_HOUR: Final = Column("LAST HOUR", fills=True, reserved=10, min_width=56)
+BACKLOG: Final = Column("BACKLOG", fills=True, reserved=10, min_width=150)
+"""The columns of a queue's small charts, which `queue_rows` fills."""
 
-_LABEL: Final = 15
-"""The width, in terminal cells, of the scale to the left of the bars."""
+_AXES: Final = {10: ("10s", 120), 60: ("min", 600), 3_600: ("h", 10_800)}
+"""For each length of a bar in seconds, its name and the seconds between two labels of the time axis."""
 
-_SMALL_BARS: Final = 10
+_MIN_SCALE: Final = 6
+"""A chart's scale reaches at least this far, so that a single task does not look like a flood."""
 
-_LEGEND: Final = {"green": "done", "red": "failed", "yellow": "some failed"}
+_LEVELS: Final = "▁▂▃▄▅▆"
+"""The bars of a small chart. Taller ones would run into those of the row above."""
 
-
-def has_bars(throughput: Throughput | None) -> bool:
-    """Whether any task completed or any attempt failed in the period, so that the chart would have bars."""
-    return throughput is not None and any((*throughput.completed, *throughput.failed))
-
-
-def small_chart(throughput: Throughput | None, period: Period) -> Cell:
-    """Return a sparkline with totals, such as `▁▂▁▁▃▁▁█▁▂ last 10m: 187 done  2 failed attempts`."""
-    if throughput is None:
-        return ()
-    [bars] = settled_bars(_fit(throughput.completed, _SMALL_BARS), _fit(throughput.failed, _SMALL_BARS), 1)
-    # The chart is drawn within a table's title rule, where an empty bar would leave a hole.
-    filled = [(piece, style) for text, style in bars for piece in text] if has_bars(throughput) else []
-    shown = (("▁", FAINT) if piece == " " else (piece, style) for piece, style in filled)
-    done, failures = settled_counts(throughput)
-    failed = (f"  {failures}", "red") if any(throughput.failed) else ("", FAINT)
-    return (*shown, (f"{' ' if filled else ''}last {period}:", FAINT), (f" {done}", ""), failed)
+_RED_SHARE: Final = 0.1
+"""A minute of a small chart is red if at least this share of its attempts has failed."""
 
 
 class Chart(Widget):
-    """A bar chart of the completed tasks and failed attempts in a period that ends now."""
+    """Draws completed tasks upwards and failed attempts downwards, at one scale. Old bars give way."""
 
-    _shown: tuple[Throughput | None, Period] = (None, "10m")
+    _shown: Throughput | None = None
+    _drawn: list[Cell] = []  # noqa: RUF012 - it is replaced, never changed
 
-    def put(self, throughput: Throughput | None, period: Period) -> None:
-        if (throughput, period) != self._shown:
-            self._shown = throughput, period
+    def put(self, title: Cell, throughput: Throughput, width: int, usual: float | None = None) -> None:
+        """Show a throughput, and in the title its totals.
+
+        Args:
+            title: What is charted.
+            throughput: The bars.
+            width: The chart's outer width, which it does not know before it is first shown.
+            usual: How many tasks usually complete in that time, if known.
+        """
+        most = max((width - self.styles.gutter.width) // 2, 1)
+        shown = replace(throughput, completed=throughput.completed[-most:], failed=throughput.failed[-most:])
+        set_title(self, title, _totals(shown, usual if shown == throughput else None))
+        self._shown = shown
+        self.on_resize()
+
+    def on_resize(self) -> None:
+        width, height = self.size
+        drawn = _with_axis(self._shown, width, height) if self._shown and height > 2 else []
+        if drawn != self._drawn:
+            self._drawn = drawn
             self.refresh()
-        set_title(self, cell("Throughput", "bold"), settled(throughput) if throughput else ())
 
     def render(self) -> Text:
-        (throughput, period), (width, height) = self._shown, self.size
-        return lines(
-            _with_axes(throughput, period, width, height) if throughput and width > _LABEL + 1 else []
+        return lines(self._drawn)
+
+
+def has_bars(throughput: Throughput) -> bool:
+    """Whether any task has completed or any attempt has failed in the period."""
+    return any((*throughput.completed, *throughput.failed))
+
+
+def queue_rows(
+    queues: Sequence[QueueRow], table: LiveTable[QueueRow], context: CellContext
+) -> list[Row[QueueRow]]:
+    """Return the rows for a table of queues. Its columns `LAST_HOUR` and `BACKLOG` are drawn to their widths."""
+    hours = {each.queue: each for each in context.snapshot.queue_history}
+
+    def drawn(queue: QueueRow, column: Column, width: int) -> Cell:
+        hour = hours.get(queue.queue)
+        if hour is None or column not in (LAST_HOUR, BACKLOG):
+            return column.cell(queue, context)
+        if column == BACKLOG:
+            line = sparkline(hour.backlog, (), width, "magenta")
+        else:
+            line = sparkline(
+                hour.completed, hour.failed_attempts, width, COMPLETED, has_colour=not table.app.no_color
+            )
+        return (("≤", FAINT), *line[1:]) if hour.is_shared else line
+
+    def cells(queue: QueueRow) -> tuple[Cell, ...]:
+        return tuple(
+            drawn(queue, each, table.width_of(place)) for place, each in enumerate(table.all_columns)
         )
 
-
-def _with_axes(throughput: Throughput, period: Period, width: int, height: int) -> list[Cell]:
-    """Return the lines of the chart: the bars with a scale on the left, and the time axis below."""
-    room = width - _LABEL - 1
-    completed, failed = _fit(throughput.completed, room), _fit(throughput.failed, room)
-    bars = settled_bars(completed, failed, height - 2)
-    shown = len(completed)
-    # Compute the time that one bar covers. A narrow chart sums several buckets per bar, and a wide chart
-    # repeats a bucket in several bars.
-    seconds = throughput.bucket_seconds * max(ceil(len(throughput.completed) / room), 1)
-    span = duration(seconds).removesuffix(" 00s").removesuffix(" 00m")
-    pairs = zip(completed, failed, strict=True)
-    peak = max((good + bad for good, bad in pairs if good is not None and bad is not None), default=0)
-    drawn: list[Cell] = []
-    for place, bar in enumerate(bars):
-        label = f"{compact(peak)} in {span} ┤" if place == 0 and peak else "│"
-        drawn.append(((label.rjust(_LABEL), FAINT), *bar))
-    drawn.append((("0 └".rjust(_LABEL), FAINT), *_axis(bars, shown)))
-    times = f"{PERIODS[period]} ago"
-    if shown >= 3 * len(times):
-        half = f"{_HALVES[period]} ago"
-        times += half.center(shown - len(times) - len("now"))
-    drawn.append(((" " * _LABEL + times + "now".rjust(shown - len(times)), FAINT),))
-    return drawn
+    return [Row(queue.queue, partial(cells, queue), queue) for queue in queues]
 
 
-def _axis(bars: Sequence[Cell], width: int) -> Cell:
-    """Return the horizontal axis below the bars, with a legend of their colours if it fits."""
-    used = {style for bar in bars for _, style in bar}
-    legend = [
-        piece
-        for style, word in _LEGEND.items()
-        if style in used
-        for piece in ((" ■", style), (f" {word} ", FAINT))
+@lru_cache(256)
+def sparkline(
+    good: tuple[int | None, ...],
+    bad: tuple[int | None, ...],
+    width: int,
+    style: str,
+    *,
+    has_colour: bool = True,
+) -> Cell:
+    """Return a chart of one line. A cell that covers several minutes shows the worst of them.
+
+    Args:
+        good: A count for each minute, or None where nothing is recorded.
+        bad: The failed attempts of the same minutes, which add to the height. It may be empty.
+        width: The number of cells.
+        style: The style of the minutes with few failures.
+        has_colour: Whether the terminal shows red.
+    """
+    minutes = []
+    for done, failed in zip(good, bad or [0] * len(good), strict=True):
+        total = (done or 0) + (failed or 0)
+        minutes.append((bool(failed and failed >= _RED_SHARE * total), -1 if done is None else total))
+    peak = max(_MIN_SCALE, *(total for _, total in minutes))
+    pieces = []
+    for place in range(width):
+        first = place * len(minutes) // width
+        is_red, total = max(minutes[first : max((place + 1) * len(minutes) // width, first + 1)])
+        if total <= 0:
+            pieces.append(("·" if total else _LEVELS[0], FAINT))
+        elif is_red and not has_colour:
+            pieces.append(("x", "red"))
+        else:
+            pieces.append((_LEVELS[ceil(total / peak * len(_LEVELS)) - 1], "red" if is_red else style))
+    return tuple(pieces)
+
+
+def _totals(throughput: Throughput, usual: float | None) -> Cell:
+    """Return the legend with the totals, such as `↑ 3,043 completed   ↓ 226 failed attempts   peak 69/min`."""
+    done, failed = (sum(filter(None, each)) for each in (throughput.completed, throughput.failed))
+    is_partial = None in throughput.completed[:1] or None in throughput.failed[:1]
+    return (
+        ("↑ ", COMPLETED),
+        (at_least(number(done), is_partial), ""),
+        (" completed" + ("" if usual is None else f" (usually {number(round(usual))})"), FAINT),
+        (f"   ↓ {at_least(number(failed), is_partial)}", "red" if failed else FAINT),
+        (f" failed attempt{'' if failed == 1 else 's'}   peak ", FAINT),
+        (number(max(filter(None, throughput.completed), default=0)), ""),
+        (f"/{_AXES[round(throughput.bucket_seconds)][0]}", FAINT),
+    )
+
+
+def _with_axis(throughput: Throughput, width: int, height: int) -> list[Cell]:
+    """Return the lines of the large chart: the completed tasks, the failed attempts and the times."""
+    count, rows = len(throughput.completed), height - 1
+    step = max(width // count, 2)
+    indent = " " * ((width - step * count + 1) // 2)
+    best, worst = (max(filter(None, each), default=0) for each in (throughput.completed, throughput.failed))
+    below = min(max(round(rows * worst / (best + worst)), 1), rows - 1) if worst else 0
+    per_row = max(best / (rows - below), worst / max(below, 1), _MIN_SCALE / rows)
+    # Terminals have no eighths that hang from the top of a cell, so these bars grow by halves.
+    hanging = [
+        "".join(
+            " ▀█"[min(max(ceil(((failed or 0) / per_row - row) * 2), 0), 2)] for failed in throughput.failed
+        )
+        for row in range(below)
     ]
-    rest = width - sum(len(text) for text, _ in legend) - 1
-    return (("─" * rest, FAINT), *legend, ("─", FAINT)) if rest > 0 else (("─" * width, FAINT),)
+    standing = bars(throughput.completed, rows - below, ceil(per_row * (rows - below)))
+    drawn = [
+        cell(indent + " ".join(sign * (step - 1) for sign in line), style)
+        for part, style in ((standing, COMPLETED), (hanging, "red"))
+        for line in part
+    ]
+    return [*drawn, cell(indent + _times(throughput, step), FAINT)]
 
 
-def _fit(values: Sequence[int | None], width: int) -> list[int | None]:
-    """Resample the values to at most `width` columns, by repeating values or by summing adjacent ones."""
-    if not values or width < 1:
-        return []
-    if width >= len(values):
-        return [values[column * len(values) // width] for column in range(width)]
-    group = max(ceil(len(values) / width), 1)
-    first = len(values) % group
-    chunks = [values[:first]] if first else []
-    chunks += [values[start : start + group] for start in range(first, len(values), group)]
-    return [_total(chunk) for chunk in chunks]
-
-
-def _total(chunk: Sequence[int | None]) -> int | None:
-    known = [value for value in chunk if value is not None]
-    return sum(known) if known else None
+def _times(throughput: Throughput, step: int) -> str:
+    """Return the time axis for bars that are `step` cells apart. Its labels are round times of day."""
+    count, seconds = len(throughput.completed), round(throughput.bucket_seconds)
+    every, end, axis = _AXES[seconds][1], step * count - len(" now"), ""
+    for place in range(count):
+        moment = in_zone(throughput.ends_at - timedelta(seconds=seconds * (count - 1 - place)))
+        past = (3_600 * moment.hour + 60 * moment.minute + moment.second) % every
+        if past < seconds and place * step + len("00:00 ") <= end:
+            axis = f"{axis:{place * step}}{moment - timedelta(seconds=past):%H:%M}"
+    return f"{axis.ljust(end)}now"

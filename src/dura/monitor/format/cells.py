@@ -7,7 +7,6 @@ never by colour alone.
 
 from collections.abc import Sequence
 from datetime import datetime
-from itertools import groupby
 from math import ceil
 from typing import Final
 
@@ -232,36 +231,3 @@ def bars(values: Sequence[int | None], height: int, peak: int = 0) -> list[str]:
             line += _BARS[min(max(eighths - level * 8, 0), 8)]
         lines.append(line)
     return lines
-
-
-def settled_bars(completed: Sequence[int | None], failed: Sequence[int | None], height: int) -> list[Cell]:
-    """Return a stacked bar chart, top line first, with completions in green below failures in red.
-
-    A bar that is one line high and contains both is red if at least half are failures, and otherwise yellow.
-    """
-    pairs = list(zip(completed, failed, strict=True))
-    totals = [None if done is None or lost is None else done + lost for done, lost in pairs]
-    lines = bars(totals, height)
-    columns = []
-    for place, (done, lost) in enumerate(pairs):
-        filled = sum(line[place] != " " for line in lines)
-        known = done is not None and lost is not None
-        styles = _settled_styles(done or 0, lost or 0, filled) if known else [""] * filled
-        columns.append([""] * (height - filled) + styles)
-    return [
-        tuple(
-            ("".join(line[place] for place in places), style)
-            for style, places in groupby(range(len(line)), key=lambda place: columns[place][level])
-        )
-        for level, line in enumerate(lines)
-    ]
-
-
-def _settled_styles(completed: int, failed: int, cells: int) -> list[str]:
-    """Return the colour of each line of one stacked bar, from the top down."""
-    if not completed or not failed:
-        return ["red" if failed else "green"] * cells
-    if cells == 1:
-        return ["red" if failed >= completed else "yellow"]
-    lost = min(max(round(failed / (completed + failed) * cells), 1), cells - 1)
-    return ["red"] * lost + ["green"] * (cells - lost)

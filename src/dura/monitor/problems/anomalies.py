@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
+from math import ceil
 from typing import Any, Final
 
 from dura.base.states import LIVE, State
@@ -128,10 +129,15 @@ def _unrecorded(
 
 def only_failing(snapshot: Snapshot) -> list[FailingTasks]:
     """Return the failing tasks whose name has no completed task, or all failing tasks if nothing completed lately."""
-    has_completed = snapshot.throughput is not None and any(snapshot.throughput.completed)
+    rates = snapshot.throughput
+    has_completed = rates is not None and any(
+        rates.completed[-ceil(_LATELY_SECONDS / rates.bucket_seconds) :]
+    )
     proven = {row.name for row in snapshot.counts if has_completed and row.state == State.COMPLETED}
     return [each for each in snapshot.failing if each.name not in proven]
 
+
+_LATELY_SECONDS: Final = 600.0
 
 MANY_RETRIES: Final = 10
 """The number of tasks with one name that must be waiting for a retry before they are reported."""
@@ -237,13 +243,14 @@ def _problem(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     if not symptom.fading:
         return problem
     # Leave out the figures of a fading symptom, because they are those of its last bad minute.
-    return replace(problem, sentence=f"{_WAS[symptom.kind]}; it is getting better")
+    return replace(problem, sentence=f"{_WAS[symptom.kind]}; it is getting better", reason="", detail="")
 
 
 def _warning(symptom: Symptom, sentence: str, **facts: Any) -> Problem:
     """Return a warning about the symptom's task name. `facts` sets further fields of the `Problem`."""
     usual: dict[str, Any] = {
         "filter": field_filter("name", symptom.name),
+        "since": symptom.since,
         "tasks": symptom.tasks or symptom.failed,
         "subject": symptom.name if "wake" in facts.get("actions", ()) else "",
     }
@@ -258,6 +265,9 @@ def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     facts: dict[str, Any] = {"kind": Kind.RETRYING, "weight": 580, "key": f"retrying {symptom.name}"}
     error = f": {main_error(failing.errors) or printable(failing.error)}" if failing and failing.error else ""
     if symptom.tasks and failing is not None:
+        kind, _, message = error.removeprefix(": ").partition(": ")
+        facts |= {"reason": f"retrying: {kind}" if kind else "retrying", "detail": message}
+        facts |= {"since": failing.since, "count": failing.tasks, "capped": failing.capped}
         tasks = bound(failing.tasks, capped=failing.capped)
         lasted = f"for {'at least ' if failing.capped else ''}{ago(failing.since, now)}"
         words = "is failing" if tasks == "1" else f"is failing in {tasks} tasks"
@@ -281,7 +291,13 @@ def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
         f"had {plural(symptom.failed, 'failed task' if symptom.for_good else 'failed attempt')} in "
         f"{_span(symptom.seconds)}"
     )
-    return _warning(symptom, f"{failed}, while {number(symptom.completed)} completed{error}", **facts)
+    return _warning(
+        symptom,
+        f"{failed}, while {number(symptom.completed)} completed{error}",
+        reason=failed.removeprefix("had "),
+        detail=error.removeprefix(": "),
+        **facts,
+    )
 
 
 def _final_error(symptom: Symptom, snapshot: Snapshot, now: datetime) -> str:
@@ -307,6 +323,8 @@ def _slower(symptom: Symptom, *_: object) -> Problem:
     return _warning(
         symptom,
         f"has become slower: {_times(symptom)}",
+        reason="has become slower",
+        detail=_times(symptom),
         kind=Kind.SLOWER,
         weight=330,
         key=f"slower {symptom.name}",
@@ -331,6 +349,10 @@ def _overdue(symptom: Symptom, *_: object) -> Problem:
         symptom,
         f"is stuck: {tasks} has waited for {_span(symptom.seconds)}; "
         f"usually a task ends in {duration(symptom.usual_seconds or 0)}",
+        reason=f"stuck: has waited for {_span(symptom.seconds)}",
+        detail=f"usually ends in {duration(symptom.usual_seconds or 0)}",
+        count=symptom.tasks,
+        capped=symptom.capped,
         kind=Kind.STUCK,
         weight=530,
         key=f"overdue {symptom.name}",
@@ -376,7 +398,9 @@ def _backlog(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     else:
         how = "is falling behind"
         trend = f", up by {number(symptom.growth)} in {_span(symptom.seconds)}" if symptom.growth else ""
-    sentence = f"{how}: {many} {'waits' if symptom.tasks == 1 else 'wait'} {waits_for}{trend}"
+    waiting = f"{how}: {many} {'waits' if symptom.tasks == 1 else 'wait'}"
+    facts |= {"reason": waiting.removeprefix("is "), "detail": f"{waits_for}{trend}"}
+    sentence = f"{waiting} {waits_for}{trend}"
     slower = (
         each
         for each in snapshot.symptoms

@@ -390,6 +390,11 @@ def paused_by(pause: PausedQueue, now: datetime) -> str:
     return printable(said and f" ({said})")
 
 
+def why_paused(pause: PausedQueue) -> str:
+    """Return who paused a queue and why, such as `mia@office: typo`, where known."""
+    return printable(": ".join(filter(None, (pause.by, pause.reason))))
+
+
 def _problem(holdup: Holdup, about: str, sentence: str, **fields: Any) -> Problem:
     """Return a critical problem about a holdup's root cause, which opens its task's name, unless `fields` differ."""
     end = holdup.end
@@ -399,6 +404,9 @@ def _problem(holdup: Holdup, about: str, sentence: str, **fields: Any) -> Proble
         "weight": _WEIGHTS.get(end.cause, 130),
         "key": f"{end.cause} {about}".rstrip(),
         "label": printable(end.name),
+        "detail": plain(explain.where(end.stack)),
+        "since": end.since or holdup.waiting_since,
+        "count": 0 if "label" in fields else holdup.tasks,
         "view": "leases",
         "filter": field_filter("name", end.name),
         "task_id": end.task_id,
@@ -408,6 +416,8 @@ def _problem(holdup: Holdup, about: str, sentence: str, **fields: Any) -> Proble
         "subject": end.queue,
     } | fields
     usual["kind"] = Kind(usual["kind"])
+    if holdup.waiting and "reason" in fields:
+        usual["reason"] += f"; {tasks_wait(holdup.waiting, capped=holdup.capped)}"
     return Problem(sentence=sentence, **usual)
 
 
@@ -426,14 +436,15 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         case Cause.HUNG | Cause.RUNNING:
             return _hung(holdup, lasted)
         case Cause.BLOCKED_LOOP if end.note:
-            return _problem(holdup, end.subject, blocked_loop(end.since, end.stack, now), **of_worker)
+            sentence = blocked_loop(end.since, end.stack, now)
+            return _problem(holdup, end.subject, sentence, reason="its event loop is blocked", **of_worker)
         case Cause.BLOCKED_LOOP:
             place, aside = _at(end.stack)
             return _problem(
                 holdup,
                 end.subject,
                 f"has blocked the event loop for {lasted}{place}{blocks}{aside}",
-                aside=aside,
+                reason="blocks the event loop",
             )
         case Cause.DEADLOCK:
             circle = holdup.chain[-1 - (end.count or 1) :]
@@ -443,7 +454,13 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
                 f"is in a deadlock of {some(end.count or 1)}{keys and f' on key {keys}'}: {names}{blocks}"
             )
             return _problem(
-                holdup, end.subject, sentence, view="tasks", filter=field_filter("id", end.task_id)
+                holdup,
+                end.subject,
+                sentence,
+                reason="deadlock",
+                detail=printable(names),
+                view="tasks",
+                filter=field_filter("id", end.task_id),
             )
         case Cause.CRASHES:
             what = (
@@ -453,14 +470,28 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
             )
             label = plain(with_id(explain.unnamed([end])[0]))
             return _problem(
-                holdup, end.name, f"has lost its {what}{also(tasks - 1)}{blocks}", label=label, filter=""
+                holdup,
+                end.name,
+                f"has lost its {what}{also(tasks - 1)}{blocks}",
+                reason=f"lost its {'lease' if end.note else 'worker'} {end.count} times",
+                label=label,
+                filter="",
             )
         case Cause.LEASE_EXPIRED:
             sentence = (
                 f"lost its lease {lasted} ago, and no worker has taken it over{also(tasks - 1)}{blocks}"
             )
             advice = f"{explain.advice(end)}; {EXTEND}"
-            return _problem(holdup, end.subject, sentence, filter="", advice=advice, actions=("extend",))
+            return _problem(
+                holdup,
+                end.subject,
+                sentence,
+                reason="its lease has expired",
+                detail="no worker has taken it over",
+                filter="",
+                advice=advice,
+                actions=("extend",),
+            )
         case _:
             runs = "its task" if tasks == 1 else f"its {number(tasks)} tasks"
             severity, then = Severity.CRITICAL, f"there is no other known worker to take over {runs}"
@@ -477,7 +508,14 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
                     f"{runs} can be taken over {'as soon as a busy worker is free' if end.count else when}",
                 )
             return _problem(
-                holdup, end.subject, f"has died: {then}{blocks}", severity=severity, task_id=None, **of_worker
+                holdup,
+                end.subject,
+                f"has died: {then}{blocks}",
+                reason=f"died with {some(tasks)}",
+                detail=then,
+                severity=severity,
+                task_id=None,
+                **of_worker,
             )
 
 
@@ -496,8 +534,10 @@ def _hung(holdup: Holdup, lasted: str) -> Problem:
         about = f"{step or 'it'} usually takes {duration(end.usual_seconds)}"
         severity = Severity.CRITICAL if holdup.waiting else Severity.WARNING
     place, aside = _at(end.stack, about)
+    reason = "no progress" if end.usual_seconds is None else "hangs"
+    reason += printable(name and f" in {name}")
     return _problem(
-        holdup, f"{end.name} {name}", how + place + _blocks(holdup) + aside, severity=severity, aside=aside
+        holdup, f"{end.name} {name}", how + place + _blocks(holdup) + aside, severity=severity, reason=reason
     )
 
 
@@ -514,14 +554,17 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         sentence = (
             f"has no worker that knows this task{f'; {tasks_wait(holdup.tasks)}' if holdup.tasks > 1 else ''}"
         )
+        reason = "blocked: no worker knows this task"
         if end.note:
             sentence = f"has {some(holdup.tasks)} that no worker can run: {explain.cannot_run(end)}"
+            reason = "blocked: the code does not fit"
         severity = Severity.CRITICAL if end.count or end.note else Severity.WARNING
         line = field_filter("id", *holdup.task_ids) or field_filter("name", end.name)
         return _problem(
             holdup,
             end.name,
             sentence + blocks,
+            reason=reason,
             severity=severity,
             view="tasks",
             filter=line,
@@ -539,17 +582,28 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
     due, capped = min(holdup.tasks, sum(each.ready for each in rows)), any(each.ready_capped for each in rows)
     queue, waited = f"queue {printable(end.queue)}", seconds_since(end.since, now)
     oldest = f"{bound(due, capped=capped)} waiting, the oldest for {ago(end.since, now)}"
+    waiting = tasks_wait(due, capped=capped)
     problem = _problem(
         holdup, end.queue, "", label=queue, view="queues", filter=text_filter(end.queue), task_id=None
     )
     if end.cause is Cause.PAUSED:
-        aside = "".join(paused_by(each, now) for each in snapshot.paused if each.queue == end.queue)
-        sentence = f"is paused; {tasks_wait(due, capped=capped)}{blocks}{aside}"
+        pauses = [each for each in snapshot.paused if each.queue == end.queue]
         return replace(
-            problem, severity=Severity.WARNING, sentence=sentence, aside=aside, actions=("resume",)
+            problem,
+            severity=Severity.WARNING,
+            sentence=f"is paused; {waiting}{blocks}{''.join(paused_by(each, now) for each in pauses)}",
+            reason=f"paused; {waiting}",
+            detail="".join(map(why_paused, pauses)),
+            since=next((each.at for each in pauses), None),
+            actions=("resume",),
         )
     if end.cause is Cause.NOT_TAKEN:
-        return replace(problem, sentence=f"is not moving: {oldest}, {explain.not_taken(end)}{blocks}")
+        return replace(
+            problem,
+            sentence=f"is not moving: {oldest}, {explain.not_taken(end)}{blocks}",
+            reason=f"not moving; {waiting}",
+            detail=explain.not_taken(end),
+        )
     last = next((pool for pool in snapshot.pools if pool.pool_id == end.subject), None)
     what = f"serves {queue}" if end.count else "is running" if snapshot.pools else "is taking tasks"
     need = oldest if waited >= LATE_SECONDS else f"{some(holdup.tasks)} will need a worker"
@@ -558,7 +612,12 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
     if waited >= LATE_SECONDS and waited > allowed_wait(snapshot, {each.queue for each in rows}):
         severity = Severity.CRITICAL
     problem = replace(
-        problem, severity=severity, label="no worker", sentence=f"{what}: {need}{fate(last, now)}{blocks}"
+        problem,
+        severity=severity,
+        label="no worker",
+        sentence=f"{what}: {need}{fate(last, now)}{blocks}",
+        reason=f"{what}; {waiting}" if due else what,
+        detail=fate(last, now).removeprefix("; "),
     )
     return replace(problem, filter="", subject="") if is_everywhere else problem
 
@@ -577,6 +636,8 @@ def _of_sleeping(holdup: Holdup) -> Problem:
         return warning(
             end.subject,
             sentence,
+            reason="will miss the deadline",
+            detail=f"rate limit {plain(rate_limit(end.rate))}",
             kind=Kind.RATE_DEADLINE,
             weight=540,
             label=some(tasks, capped=holdup.capped),
@@ -590,7 +651,13 @@ def _of_sleeping(holdup: Holdup) -> Problem:
         "the messages stay unread until the task receives on their topic or ends"
     )
     return warning(
-        end.name, printable(sentence) + also(tasks - 1), kind=Kind.STUCK, weight=530, advice=advice
+        end.name,
+        printable(sentence) + also(tasks - 1),
+        reason=plural(end.count or 0, "unread message"),
+        detail=printable(f"on topic {end.note}"),
+        kind=Kind.STUCK,
+        weight=530,
+        advice=advice,
     )
 
 
@@ -603,6 +670,7 @@ def _key_backlog(holdup: Holdup, now: datetime) -> Problem:
         f"{'waits' if count == 1 else 'wait'} for limit key {printable(first.subject)}, the oldest for "
         f"{ago(holdup.waiting_since, now)}: "
         f"{plain(explain.named_sentence(holdup.chain[1:] or holdup.chain, now))}",
+        since=holdup.waiting_since,
         kind=Kind.KEY_BACKLOG,
         severity=Severity.NOTICE,
         weight=560,
@@ -636,6 +704,9 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
         label=f"queue {printable(queue.queue)}",
         sentence=f"{how}: {waiting}{more}"
         + (f"; {plain(explain.named_sentence(holdup.chain[1:], now))}" if is_slow else ""),
+        reason=f"{how.removeprefix('is ')}; {tasks_wait(queue.ready, capped=queue.ready_capped)}",
+        detail=more.removeprefix(", "),
+        since=queue.oldest_due,
         view="queues",
         filter=text_filter(queue.queue),
         tasks=queue.ready,

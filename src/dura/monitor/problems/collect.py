@@ -15,9 +15,9 @@ from dura.base.text.display import printable, size
 from dura.db.read_transaction import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.monitor.format.cells import FAINT, Cell, cell, plain
-from dura.monitor.format.format_values import ago, attempt_of, compact, worker_process
+from dura.monitor.format.format_values import ago, attempt_of, compact, one_line, worker_process
 from dura.monitor.problems.anomalies import MANY_RETRIES, with_symptoms
-from dura.monitor.problems.blocked_tasks import blocked_loop, holdup_problems, paused_by
+from dura.monitor.problems.blocked_tasks import blocked_loop, holdup_problems, paused_by, why_paused
 from dura.monitor.problems.expectations import expectation_problems, without_replaced
 from dura.monitor.problems.expiring_leases import expiring_leases, with_stale_runs
 from dura.monitor.problems.failed_tasks import asking_problems, discrepancy_problems, failure_problems
@@ -44,7 +44,7 @@ from dura.monitor.problems.worker_problems import (
     with_patience,
 )
 from dura.monitor.store_summary import settled
-from dura.monitor.task.explain import unnamed
+from dura.monitor.task.explain import unnamed, where
 from dura.parsing.durations import duration
 from dura.records import Cause, CountRow, Snapshot, StepRetry, Want
 from dura.records.constants import ERROR_TOTALS, LOST_SECONDS, MAX_LOST_PROCESSES
@@ -131,7 +131,7 @@ def problems(
         *write_problems(snapshot),
         *process_problems(snapshot, now),
         *failure_problems(snapshot, now, watched=watched),
-        *asking_problems(snapshot),
+        *asking_problems(snapshot, watched=watched),
         *_pauses(snapshot, now),
         *schedule_problems(snapshot, now),
         *_pools(snapshot, now),
@@ -139,7 +139,7 @@ def problems(
         *mixed_code(snapshot, now),
         *_retries(snapshot),
         *_questions(snapshot, now),
-        *discrepancy_problems(snapshot, now),
+        *discrepancy_problems(snapshot, now, watched=watched),
         *_store(snapshot),
     ]
     found = with_symptoms(found, snapshot, now)
@@ -187,6 +187,9 @@ def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 key=f"paused {paused.queue}",
                 label=f"queue {printable(paused.queue)}",
                 sentence=f"is paused{paused_by(paused, now)}",
+                reason="paused",
+                detail=why_paused(paused),
+                since=paused.at,
                 view="queues",
                 filter=text_filter(paused.queue),
                 advice="resume the queue with `dura resume`",
@@ -218,6 +221,9 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 key=f"loop {process}",
                 label=f"worker {printable(process)}",
                 sentence=blocked_loop(blocked.since, blocked.stack, now),
+                reason="its event loop is blocked",
+                detail=plain(where(blocked.stack)),
+                since=blocked.since,
                 view="workers",
                 filter=text_filter(process),
                 advice="restart that worker",
@@ -234,6 +240,9 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 key=f"worker {lost.process}",
                 label=f"worker {printable(lost.process)}",
                 sentence=f"{plain(lost.what)} {ago(lost.at, now)} ago",
+                reason="died",
+                detail=plain(lost.what[1:]).removeprefix(": "),
+                since=lost.at,
                 view="workers",
                 filter=text_filter(lost.process),
                 subject=lost.process,
@@ -252,6 +261,10 @@ def _retries(snapshot: Snapshot) -> Iterator[Problem]:
                 label=printable(each.name),
                 sentence=f"has {bound(each.tasks, capped=each.capped)} tasks that wait to retry "
                 f"{_what_is_retried(each.retry)}",
+                reason=printable(f"retrying {each.retry.step_name or ''}".rstrip()),
+                detail=printable(each.retry.reason or ""),
+                count=each.tasks,
+                capped=each.capped,
                 view="sleeping",
                 filter=field_filter("name", each.name),
                 tasks=each.tasks,
@@ -291,14 +304,17 @@ def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         else ("questions", "wait", "the first", "the oldest was ")
     )
     when = f"; {first} expires in {ago(now, expires)}" if expires else ""
+    when += f" ({oldest}asked {ago(since, now)} ago)" if since else ""
     yield Problem(
         kind=Kind.QUESTIONS,
         severity=Severity.NOTICE,
         weight=550 if soon else 200,
         key="questions",
         label=f"{bound(len(asked), capped=len(asked) == QUESTIONS)} {noun}",
-        aside=(aside := f" ({oldest}asked {ago(since, now)} ago)" if since else ""),
-        sentence=f"{verb} for an answer{when}{aside}",
+        sentence=f"{verb} for an answer{when}",
+        reason=f"{first} times out in {ago(now, expires)}" if expires else f"{verb} for an answer",
+        detail=one_line(asked[0].question.text) if asked[0].question else "",
+        since=since,
         view="approvals",
         tasks=len(asked),
         advice=f"answer {'it' if len(asked) == 1 else 'them'} with `dura answer`",
@@ -317,6 +333,7 @@ def _store(snapshot: Snapshot) -> Iterator[Problem]:
             label="the store",
             sentence=f"has a write-ahead log that has grown to {size(file.wal_size)}: "
             "either no worker is running, or a program is keeping a transaction open",
+            reason=f"its log has grown to {size(file.wal_size)}",
             view="overview",
             advice="start a worker if none is running; otherwise end that transaction, and wait a minute",
         )
@@ -364,26 +381,35 @@ def headline(snapshot: Snapshot, now: datetime) -> Cell:
     For example: `○ no alarm  58 done  1 failed attempt in 10m (usually 60 and 0)  oldest unfinished: order
     7h`.
     """
-    first, *others = headline_parts(snapshot, now)
-    return (*first, *(piece for part in others for piece in (("  ", ""), *part)))
+    parts = [*caveats(snapshot, now)]
+    if not _why_unsure(snapshot):
+        parts.insert(0, (("○ ", FAINT), ("no alarm", "")))
+    if snapshot.throughput is not None:
+        usual = " and ".join(compact(round(each)) for each in snapshot.usual_throughput or ())
+        parts.append((*settled(snapshot.throughput), (usual and f" (usually {usual})", FAINT)))
+    parts.append(oldest_unfinished(snapshot, now))
+    return tuple(piece for part in parts if part for piece in (("  ", ""), *part))[1:]
 
 
-def headline_parts(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
-    """The parts of the headline, between which a line may break. The first begins with a sign and a space."""
-    if any(part in snapshot.truncated for part in _JUDGED):
-        yield cell("? no alarm, but not all tasks could be read", "yellow")
-    elif snapshot.recording_lags:
-        yield cell("? no alarm, but the workers record no statistics; their log says why", "yellow")
-    else:
-        yield (("○ ", FAINT), ("no alarm", ""))
+def caveats(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
+    """Yield the reasons why a store without alarms may still be unwell."""
+    if why := _why_unsure(snapshot):
+        yield cell(f"? no alarm, but {why}", "yellow")
     if has_no_worker(snapshot) and not any(each.end.cause is Cause.NO_POOL for each in snapshot.holdups):
         yield cell("no worker is running", "yellow")
     if lost := len(lost_lately(snapshot.pools, now)):
         many = f"{bound(lost, capped=lost >= MAX_LOST_PROCESSES)} {'process' if lost == 1 else 'processes'}"
         yield cell(f"{many} lost in {duration(LOST_SECONDS)}", "yellow")
-    if snapshot.throughput is not None:
-        usual = " and ".join(compact(round(each)) for each in snapshot.usual_throughput or ())
-        yield (*settled(snapshot.throughput), (usual and f" (usually {usual})", FAINT))
-    if oldest := snapshot.unfinished_since[:_OLDEST_NAMES]:
-        ages = ", ".join(f"{printable(name)} {ago(since, now)}" for name, since in oldest)
-        yield (("oldest unfinished: ", FAINT), (ages, ""))
+
+
+def oldest_unfinished(snapshot: Snapshot, now: datetime) -> Cell:
+    """Name the oldest unfinished tasks with their ages. The cell is empty if all tasks have ended."""
+    oldest = snapshot.unfinished_since[:_OLDEST_NAMES]
+    ages = ", ".join(f"{printable(name)} {ago(since, now)}" for name, since in oldest)
+    return (("oldest unfinished: ", FAINT), (ages, "")) if ages else ()
+
+
+def _why_unsure(snapshot: Snapshot) -> str:
+    if any(part in snapshot.truncated for part in _JUDGED):
+        return "not all tasks could be read"
+    return "the workers record no statistics; their log says why" if snapshot.recording_lags else ""

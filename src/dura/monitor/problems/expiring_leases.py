@@ -187,6 +187,10 @@ def expiring_leases(snapshot: Snapshot, now: datetime, severity: Severity) -> It
             key=f"lease {name}",
             label=printable(name),
             sentence=sentence + also(len(others)),
+            reason=sentence,
+            detail="nothing renews it",
+            since=first.held_since,
+            count=1 + len(others),
             view="leases",
             filter=field_filter("name", name),
             task_id=first.task_id,
@@ -236,6 +240,9 @@ def _problem(runs: Sequence[tuple[str, StaleRun]], snapshot: Snapshot) -> Proble
         sentence=printable(
             f"{sentence}{also(len(set(tasks)) - 1)} ({worker_name(worker_id)} lost the lease{place})"
         ),
+        reason=printable(f"{what} may {how}be running{times}"),
+        detail=happened,
+        count=len(set(tasks)),
         view="workers",
         task_id=run.task_id,
         tasks=len(set(tasks)),

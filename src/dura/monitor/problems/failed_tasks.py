@@ -406,11 +406,16 @@ def failure_problems(snapshot: Snapshot, now: datetime, *, watched: bool = False
             f"{some(older.tasks, capped=older.capped)} failed {ages} ago, "
             f"and {'is' if older.tasks == 1 else 'are'} not acknowledged: {main_error(older.errors)}"
         )
-        problem = _about(older.names, older.tasks, "older failures", sentence, weight=115)
+        problem = _about(older, "older failures", sentence, weight=115)
         line = "acknowledged:no ended>1d"
         advice = f"requeue each task or acknowledge the failure; the filter for `dura tasks` is `{line}`"
         yield replace(
-            problem, is_clause=True, filter=line, advice="" if watched else advice, actions=("acknowledge",)
+            problem,
+            reason="failed over a day ago",
+            is_clause=True,
+            filter=line,
+            advice="" if watched else advice,
+            actions=("acknowledge",),
         )
 
 
@@ -429,7 +434,7 @@ def undone_remedy(undone: int, tasks: int) -> explain.Remedy:
     return explain.Remedy(advice, ("acknowledge",))
 
 
-def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def asking_problems(snapshot: Snapshot, *, watched: bool = False) -> Iterator[Problem]:
     """Yield a warning per error type for the tasks that ask whether to resume or undo.
 
     Tasks with an irreversible step in doubt get a separate warning. No single answer is safe for those, because
@@ -457,26 +462,31 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             each, others = (
                 ("", "")
                 if is_one
-                else ("decide for each task: ", f", and `dura questions {path}` the others")
+                else (
+                    "decide for each task: ",
+                    "" if watched else f", and `dura questions {path}` the others",
+                )
             )
             advice = (
                 f"{each}{explain.doubt_advice(group.in_doubt)}; "
                 f"`dura answer {path} {short_id(latest)}` shows the question{others}"
             )
         else:
+            undo = "the answer `fail`" if watched else "`dura answer` with that filter and `fail`"
             advice = (
                 f"fix the cause, then resume {'it' if is_one else 'them'} with `{resume}`; "
-                "`dura answer` with that filter and `fail` runs the undo steps instead"
+                f"{undo} runs the undo steps instead"
             )
         is_doubt = bool(group.in_doubt) and not group.is_undoing
+        question = f"did {', '.join(group.in_doubt)} happen?" if is_doubt else "resume or undo?"
         yield replace(
             _about(
-                group.names,
-                group.tasks,
+                group,
                 f"{'doubting' if is_doubt else 'asking'} {group.error_type}",
                 sentence,
                 weight=640,
             ),
+            reason=printable(f"needs you: {question}"),
             kind=Kind.ASKS_BEFORE_UNDO,
             severity=Severity.WARNING,
             filter=field_filter("error", group.error_type),
@@ -487,7 +497,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
         )
 
 
-def discrepancy_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+def discrepancy_problems(snapshot: Snapshot, now: datetime, *, watched: bool = False) -> Iterator[Problem]:
     """Yield a problem per task name and kind of discrepancy. Its filter has the ids of the tasks."""
     for each in snapshot.discrepancies:
         words, warns = words_of(each.kind, each.latest_step), each.kind in _WARNINGS
@@ -496,6 +506,7 @@ def discrepancy_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]
         many = (
             f", in the latest of {bound(each.tasks, capped=each.capped)} such tasks" if each.tasks > 1 else ""
         )
+        listing = "`dura status --json` has a filter for the tasks" if many and not watched else ""
         yield Problem(
             kind=Kind.OTHER_ARGUMENTS,
             severity=Severity.WARNING if warns else Severity.NOTICE,
@@ -505,20 +516,23 @@ def discrepancy_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]
             key=f"{each.kind} {each.name}",
             label=printable(each.name),
             sentence=f"{printable(words.what)} {ago(each.latest_at, now)} ago{step}{many}",
+            reason=printable(words.what),
+            detail=printable(f"step {each.latest_step}") if each.latest_step else "",
+            since=each.latest_at,
+            count=each.tasks,
+            capped=each.capped,
             view="tasks",
             filter=field_filter("id", *each.task_ids[:_MAX_IDS_IN_FILTER]),
             task_id=each.latest_task_id,
             tasks=each.tasks,
-            advice="; ".join(
-                filter(None, (advice, many and "`dura status --json` has a filter for the tasks"))
-            ),
+            advice="; ".join(filter(None, (advice, listing))),
             actions=actions,
         )
 
 
-def _about(names: Sequence[str], tasks: int, key: str, sentence: str, *, weight: int) -> Problem:
-    """Return a notice about failed tasks with these names."""
-    shown, more = tuple(map(printable, names)), len(names) - _MAX_NAMES
+def _about(failures: OpenFailures, key: str, sentence: str, *, weight: int) -> Problem:
+    """Return a notice about a group of failed tasks."""
+    shown, more = tuple(map(printable, failures.names)), len(failures.names) - _MAX_NAMES
     return Problem(
         kind=Kind.FAILED,
         severity=Severity.NOTICE,
@@ -527,14 +541,18 @@ def _about(names: Sequence[str], tasks: int, key: str, sentence: str, *, weight:
         label=", ".join(shown[:_MAX_NAMES]) + (f" and {more} more" if more > 0 else ""),
         names=shown,
         sentence=sentence,
+        detail=_error(failures),
+        since=failures.first_at,
+        count=failures.tasks,
+        capped=failures.capped,
         view="failures",
-        tasks=tasks,
+        tasks=failures.tasks,
     )
 
 
 def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime, *, watched: bool) -> Problem:
     """Return the problem for one error type, such as `import_catalog: 3,000 tasks failed: KeyError: 'price'`."""
-    error, aside, line = _error(failures), "", _error_filter(failures)
+    error, line = _error(failures), _error_filter(failures)
     tasks, capped, since = failures.tasks, failures.capped, failures.first_at
     # If more tasks failed than were loaded, take the true number from the failure counters.
     for group in snapshot.failure_groups.groups if capped and snapshot.failure_groups else ():
@@ -552,14 +570,20 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime, *, watch
     elif tasks == 1:
         sentence = f"failed {ago(failures.latest_at, now)} ago: {error}"
     else:
-        aside = _when(since, failures.latest_at, now)
-        sentence = f"{some(tasks, capped=capped)} failed: {error}{aside}"
+        sentence = f"{some(tasks, capped=capped)} failed: {error}{_when(since, failures.latest_at, now)}"
     advice, actions = _remedy(failures, snapshot, watched=watched)
+    named = printable(failures.error_type)
     return replace(
-        _about(failures.names, tasks, failures.error_type, sentence, weight=weight),
+        _about(
+            replace(failures, tasks=tasks, capped=capped, first_at=since),
+            failures.error_type,
+            sentence,
+            weight=weight,
+        ),
+        reason="could not undo its steps" if own == _UNDO_FAILED else f"failed: {named}",
+        detail=HAD_FAILED.sub("", error).removeprefix(named).lstrip(":, "),
         kind=Kind.UNDO_FAILED if own == _UNDO_FAILED else Kind.FAILED,
         severity=Severity.CRITICAL if own == _UNDO_FAILED else Severity.WARNING,
-        aside=aside,
         is_clause=own != _UNDO_FAILED and tasks > 1,
         filter=line,
         advice=advice,
@@ -639,9 +663,16 @@ def _notice(groups: Sequence[OpenFailures], now: datetime) -> Problem:
     aside = f" ({ago(latest.latest_at, now)} ago)"
     sentence = f"{what}{':' if is_alike else '; the latest error is'} {printable(latest.latest_error)}{aside}"
     names = sorted({name for each in groups for name in each.names})
-    problem = _about(names, tasks, "superseded" if latest.superseded else "gave up", sentence, weight=110)
+    since = min(filter(None, (each.first_at for each in groups)), default=None)
+    together = replace(latest, names=tuple(names), tasks=tasks, first_at=since)
+    problem = _about(together, "superseded" if latest.superseded else "gave up", sentence, weight=110)
     is_one_type = len({each.error_type for each in groups}) == 1
-    return replace(problem, aside=aside, filter=_error_filter(latest) if is_one_type else "")
+    return replace(
+        problem,
+        reason="failed, and has completed since" if latest.superseded else "gave up",
+        detail=printable(latest.latest_error),
+        filter=_error_filter(latest) if is_one_type else "",
+    )
 
 
 def _error_filter(failures: OpenFailures) -> str:

@@ -65,7 +65,15 @@ def _unserved(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         cause, advice = idle if is_served else undefined
         if seconds_since(row.next_at, snapshot.taken_at) > OVERDUE_SECONDS:
             what = f"is overdue by {ago(row.next_at, now)}: {cause}"
-            yield _problem(kind, row.name, what, severity=Severity.CRITICAL, advice=advice, subject=row.name)
+            yield _problem(
+                kind,
+                row.name,
+                what,
+                since=row.next_at,
+                severity=Severity.CRITICAL,
+                advice=advice,
+                subject=row.name,
+            )
         elif is_known and not is_served:
             yield _problem(kind, row.name, f"will not run: {cause}", advice=advice, subject=row.name)
     for group in snapshot.added_schedules:
@@ -77,7 +85,16 @@ def _unserved(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 f"{ago(group.next_at, now)}: {cause}"
             )
             count = bound(group.overdue, capped=group.overdue_capped)
-            yield _problem(kind, task, what, count, severity=Severity.CRITICAL, advice=advice, subject=task)
+            yield _problem(
+                kind,
+                task,
+                what,
+                count,
+                since=group.next_at,
+                severity=Severity.CRITICAL,
+                advice=advice,
+                subject=task,
+            )
         elif is_known and group.next_at is not None and not is_served:
             yield _problem(kind, task, f"will not run: {cause}", "the added", advice=advice, subject=task)
 
@@ -88,7 +105,11 @@ def _paused(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     for row in (row for row in snapshot.schedules if not row.added and row.paused_at is not None):
         what = f"has been paused for {ago(row.paused_at, now)}"
         yield notice(
-            row.name, what, advice="resume it with `dura schedule PATH resume NAME`", subject=row.name
+            row.name,
+            what,
+            since=row.paused_at,
+            advice="resume it with `dura schedule PATH resume NAME`",
+            subject=row.name,
         )
     for group in (each for each in snapshot.added_schedules if each.paused):
         count = bound(group.paused, capped=group.paused_capped)
@@ -128,7 +149,10 @@ def _stuck(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         if row.held_since is not None:
             what = f"has held a due time for {ago(row.held_since, now)}: its earlier tasks take too long"
             problem = warning(
-                row.name, what, advice=f"{advice}; to drop the held times, pause and resume the schedule"
+                row.name,
+                what,
+                since=row.held_since,
+                advice=f"{advice}; to drop the held times, pause and resume the schedule",
             )
             if row.held_for is None:
                 yield replace(problem, actions=())
@@ -162,7 +186,16 @@ def _failed(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         what = f"failed {ago(tasks[0].failed_at, now)} ago, and none of its later tasks has completed"
         what += f"; this also applies to at least {len(tasks) - 1} more" if tasks[1:] else ""
         advice = "cleanup has removed the failed task; fix the cause, then run `dura schedule PATH run NAME`"
-        problem = _problem(Kind.FAILED, name, what, count, weight=160, tasks=len(tasks), advice=advice)
+        problem = _problem(
+            Kind.FAILED,
+            name,
+            what,
+            count,
+            since=tasks[0].failed_at,
+            weight=160,
+            tasks=len(tasks),
+            advice=advice,
+        )
         if tasks[0].state:
             problem = replace(
                 problem,
@@ -182,13 +215,17 @@ def _problem(kind: Kind, name: str, what: str, count: str = "", **fields: Any) -
     problem is a warning that opens the list of schedules, unless `fields` say otherwise.
     """
     label = f"{count} {'schedule' if count in ('1', 'a') else 'schedules'}" if count else f"schedule {name}"
+    sentence = printable(f"of {name} {what}" if count else what)
+    reason, _, detail = sentence.partition(": ")
     problem = Problem(
         kind=kind,
         severity=Severity.WARNING,
         weight=500,
         key=f"{kind} {'schedules of' if count else 'schedule'} {name}",
         label=printable(label),
-        sentence=printable(f"of {name} {what}" if count else what),
+        sentence=sentence,
+        reason=reason,
+        detail=detail,
         view="schedules",
         filter=text_filter(name),
     )

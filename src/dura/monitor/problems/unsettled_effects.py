@@ -68,12 +68,14 @@ def unsettled_problem(holdup: Holdup, store: str, now: datetime) -> Problem:
     task = f"{quoted_path(store)} {short_id(end.task_id)}"
     if is_doubt := end.cause is Cause.QUESTION:
         sentence = f"asks whether step {end.subject!r} took effect"
+        reason, detail = f"needs you: did {end.subject} happen?", "it began, and has no result"
         advice = f"check with the step's service, and answer the question that `dura answer {task}` shows"
     else:
         descendant = short_id(end.subject)
         sentence = (
             f"has waited {ago(end.since, now)} with its undo steps for its descendant {end.note} {descendant}"
         )
+        reason, detail = "its undo steps are held up", f"by {end.note} {descendant}"
         # No advice to cancel the descendant, since it may be about to settle an irreversible step.
         advice = f"the undo steps run once that descendant has ended; `dura why {task}` says what holds it up"
     return Problem(
@@ -83,6 +85,10 @@ def unsettled_problem(holdup: Holdup, store: str, now: datetime) -> Problem:
         key=f"{'doubt' if is_doubt else 'undo'} {end.name}",
         label=printable(end.name),
         sentence=printable(sentence) + also(holdup.tasks - 1),
+        reason=printable(reason),
+        detail=printable(detail),
+        since=end.since,
+        count=holdup.tasks,
         view="tasks",
         filter=f"{'needs:repair' if is_doubt else 'state:sleeping'} {field_filter('name', end.name)}",
         task_id=end.task_id,

@@ -1,6 +1,7 @@
 """Finds the problems that prevent writes to a store, or soon will."""
 
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import Final
 
 from dura.base.text.display import printable, size
@@ -39,6 +40,9 @@ def write_problems(snapshot: Snapshot) -> Iterator[Problem]:
             key=f"write {fault.cause}",
             label="some writes" if is_partial else "the store",
             sentence=f"{'are blocked' if is_partial else 'cannot be written'}: {what}",
+            reason="are blocked" if is_partial else "cannot be written",
+            detail=what,
+            since=None if fault.seconds is None else snapshot.taken_at - timedelta(seconds=fault.seconds),
             view="workers",
             advice=advice,
         )

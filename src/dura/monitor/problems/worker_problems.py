@@ -217,6 +217,9 @@ def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
         key="no pool",
         label="no worker",
         sentence=f"is running{fate(last, now)}",
+        reason="is running",
+        detail=fate(last, now).removeprefix("; "),
+        since=last and (last.stopped_at or last.lost_at),
         view="workers",
         advice="start a worker",
     )
@@ -348,6 +351,9 @@ def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         label="worker processes",
         sentence=f"keep dying: {many} died in {ago(times[0], now)}, "
         f"the last {ago(last.lost_at, now)} ago ({printable(last.host)}:{last.pid})",
+        reason=f"keep dying; {many} died",
+        detail=f"the last {ago(last.lost_at, now)} ago",
+        since=times[0],
         view="workers",
         advice="check the workers' log and the system log for the cause, such as running out of memory",
     )
@@ -432,6 +438,9 @@ def process_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             sentence=f"has failed {number(each.failed)} of {plural(each.failed + each.completed, 'attempt')} "
             f"in {ago(each.since, now)}, while other processes completed {number(each.completed_by_others)} "
             f"tasks of the same kind: {one_line(each.error)}",
+            reason=f"failed {number(each.failed)} of {plural(each.failed + each.completed, 'attempt')}",
+            detail=one_line(each.error),
+            since=each.since,
             view="workers",
             filter=text_filter(process),
             advice=(
@@ -453,6 +462,9 @@ def process_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             label=f"background job {printable(repr(name))}",
             sentence=f"has {what} for {ago(job.since, now)} in process {where}"
             + (f": {one_line(job.error)}" if job.error else ""),
+            reason=f"has {what} in {where}",
+            detail=one_line(job.error or ""),
+            since=job.since,
             view="workers",
             advice="find the cause in the log of that process and fix it; the job is retried automatically"
             if job.error
@@ -479,6 +491,9 @@ def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         label=printable(process),
         sentence=f"{who} been unable to run async tasks for {ago(pool.serving_failed_at, now)}{waiting} "
         f"because {one_line(pool.serving_error or '')}",
+        reason=f"cannot run async tasks{waiting}",
+        detail=one_line(pool.serving_error or ""),
+        since=pool.serving_failed_at,
         view="workers",
         filter="" if others else text_filter(process),
         tasks=tasks,
@@ -511,6 +526,9 @@ def mixed_code(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             key=f"mixed {each.earlier[0].pool_id}",
             label=printable(each.task_names[0]),
             sentence=printable(f"runs {how}{also}: {where}"),
+            reason=f"runs {how}",
+            detail=printable(where),
+            since=each.later[0].started_at,
             view="workers",
             advice=advice,
         )

@@ -194,10 +194,16 @@ class QueueHistory:
     """The last hour of a queue, minute by minute, oldest first. A minute that no pool has recorded is None."""
 
     queue: str
+    ends_at: datetime
+    """When the last minute ends."""
     backlog: tuple[int | None, ...]
     """How many tasks waited for a worker, a limit, a rate or a retry."""
     ended: tuple[int | None, ...]
     """How many tasks ended, in any state."""
+    completed: tuple[int | None, ...]
+    """How many tasks completed."""
+    failed_attempts: tuple[int | None, ...]
+    """How many attempts failed. A task that failed without a failed attempt, as by crashes, counts as one."""
     is_shared: bool
     """True if the numbers may be too high, because another queue has tasks with one of this queue's names.
 

@@ -52,7 +52,7 @@ _MAX_ROWS: Final = 2_000
 
 _MINUTES: Final = round(HOUR / MINUTE)
 _OF_LAST_HOUR: Final = """
-    SELECT task_name, began_at, ended_at, completed + failed + cancelled AS ended, owed FROM dura_series
+    SELECT task_name, began_at, ended_at, completed, failed, cancelled, failed_attempts, owed FROM dura_series
     WHERE task_name = ? AND ended_at > ? ORDER BY ended_at DESC LIMIT ?
 """
 
@@ -88,11 +88,13 @@ def history(tx: ReadTransaction, query: HistoryQuery) -> History:
     )
 
 
-def queue_history(tx: ReadTransaction, counts: Sequence[CountRow]) -> tuple[QueueHistory, ...]:
+def queue_history(
+    tx: ReadTransaction, counts: Sequence[CountRow], known_pools: Sequence[PoolRow]
+) -> tuple[QueueHistory, ...]:
     """Return the last hour of each queue, as the sum over the names of its tasks. `counts` says which those are."""
     now, recorded = tx.moment.timestamp(), recorded_until(tx)
     until = min(recorded.timestamp(), now) if recorded else 0.0
-    if living(pools(tx)):
+    if living(known_pools):
         until = max(until, now - _DELAY)  # A running pool records nothing while it is idle.
     edge = until if until >= now - _DELAY else now
     start = math.ceil((edge - MINUTE / 2) / MINUTE) * MINUTE - HOUR
@@ -100,9 +102,11 @@ def queue_history(tx: ReadTransaction, counts: Sequence[CountRow]) -> tuple[Queu
     queues: dict[str, set[str]] = {}
     for each in counts:
         queues.setdefault(each.name, set()).update((each.queue,) if each.count else ())
-    sums = {queue: ([0] * known, [0] * known) for queue in sorted(set[str]().union(*queues.values()))}
+    sums: dict[str, list[list[int]]] = {
+        queue: [[0] * known for _ in range(4)] for queue in sorted(set[str]().union(*queues.values()))
+    }
     periods = tx.rows_for_each(_OF_LAST_HOUR, [(name, text_at(start), _MAX_ROWS) for name in queues])
-    for name, began, ended, completed, owed in periods:
+    for name, began, ended, completed, failed, cancelled, attempts, owed in periods:
         if not (since := moment_of(began)) or not (to := moment_of(ended)) or since >= to:
             continue
         row = Period(since.timestamp(), to.timestamp())
@@ -111,16 +115,24 @@ def queue_history(tx: ReadTransaction, counts: Sequence[CountRow]) -> tuple[Queu
             min(math.ceil((row.ended - start) / MINUTE), known),
         ):
             at = start + minute * MINUTE
-            for backlog, endings in map(sums.__getitem__, queues.get(name, ())):
+            for backlog, endings, good, bad in map(sums.__getitem__, queues.get(name, ())):
                 backlog[minute] += owed if row.began <= at + MINUTE / 2 < row.ended else 0
-                endings[minute] += _share(completed, row, at, at + MINUTE)
+                endings[minute] += _share(completed + failed + cancelled, row, at, at + MINUTE)
+                good[minute] += _share(completed, row, at, at + MINUTE)
+                bad[minute] += _share(max(attempts, failed), row, at, at + MINUTE)
     shared = {queue for own in queues.values() if len(own) > 1 for queue in own}
     unknown = (None,) * (_MINUTES - known)
     return tuple(
         QueueHistory(
-            queue=queue, backlog=(*backlog, *unknown), ended=(*ended, *unknown), is_shared=queue in shared
+            queue=queue,
+            ends_at=_moment(start + HOUR),
+            backlog=(*backlog, *unknown),
+            ended=(*ended, *unknown),
+            completed=(*good, *unknown),
+            failed_attempts=(*bad, *unknown),
+            is_shared=queue in shared,
         )
-        for queue, (backlog, ended) in sums.items()
+        for queue, (backlog, ended, good, bad) in sums.items()
     )
 
 
@@ -185,6 +197,8 @@ def _share(count: int, row: Period, start: float, end: float) -> int:
 
     The rounding ensures that the parts of all points add up to `count`.
     """
+    if not count or start <= row.began < row.ended <= end:
+        return count
 
     def until(moment: float) -> int:
         return round(count * min(max((moment - row.began) / (row.ended - row.began), 0.0), 1.0))
@@ -318,7 +332,7 @@ def _failing(points: Sequence[HistoryPoint], read: HistoryPoint) -> Plot:
     percent = "<0.1" if 0 < share < 0.1 else f"{share:.1f}".removesuffix(".0")
     of_attempts = f"of attempts ({number(read.failed_attempts)} of {number(attempts)})"
     reading = (
-        *_value(DOTTED, "yellow", f"{percent}%", of_attempts),
+        *_value(DOTTED, "red", f"{percent}%", of_attempts),
         *_value(SOLID, "red", plural(read.failed, "task"), "failed permanently"),
     )
     return Plot(
@@ -326,7 +340,7 @@ def _failing(points: Sequence[HistoryPoint], read: HistoryPoint) -> Plot:
         solid=for_good,
         dotted=shares,
         style="red",
-        dotted_style="yellow",
+        dotted_style="red",
         top=_round_up(max(*shares, *(each or 0 for each in for_good), _MIN_SCALE_PERCENT)),
         label=lambda value: f"{value:g}%",
         reading=reading if attempts else _nothing("no attempt ended", read),

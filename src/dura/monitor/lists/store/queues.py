@@ -7,7 +7,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import takewhile
-from math import ceil, inf
+from math import inf
 from typing import Final
 
 from dura.base.clock import add_seconds
@@ -291,66 +291,6 @@ NAMES: Final = replace(
     ),
 )
 """The `COUNTS` table plus columns for waiting and running times, for snapshots that include those times."""
-
-BAR_GLYPHS: Final = {State.PENDING: "█", State.RUNNING: "▓", State.SLEEPING: "░", State.FAILED: "▒"}
-"""The states that a task name's bar shows. Each has its own shade, so that they differ without colour."""
-
-BAR_LEGEND: Final[Cell] = tuple(
-    piece
-    for state, glyph in BAR_GLYPHS.items()
-    for piece in (("  ", ""), (glyph, cells.STYLES[state]), (f" {state}", FAINT))
-)[1:]
-"""The glyph and the name of each state in a bar."""
-
-_MIN_BAR_CELLS: Final = 16
-
-_MIN_COUNTS_CELLS: Final = 114
-"""Minimum table width for the counts by state. A narrower table gives their space to the bars."""
-
-_COUNT_CELLS: Final = {state: max(len(state), len("1000000")) for state in BAR_GLYPHS}
-_COUNTS_LABEL: Final = "  ".join(state.upper().rjust(width) for state, width in _COUNT_CELLS.items())
-
-
-def _counts_in_bar(total: NameTotal, _: CellContext) -> Cell:
-    """Show the counts by state so that they add up to the total: unrounded, and in one cell, so none is hidden."""
-    pieces: list[tuple[str, str]] = []
-    for state, width in _COUNT_CELLS.items():
-        found, gap = total.by_state.get(state), "  " if pieces else ""
-        pieces.append((f"{gap}{found or '·':>{width}}", cells.STYLES[state] if found else FAINT))
-    return tuple(pieces)
-
-
-BAR_COLUMNS: Final = (
-    *COUNTS.named("QUEUE", "NAME"),
-    Column(_COUNTS_LABEL, len(_COUNTS_LABEL), _counts_in_bar, min_width=_MIN_COUNTS_CELLS, right=True),
-    Column("TASKS", 5, lambda total, _: cell(str(tasks_in_bar(total))), right=True),
-    Column("", fills=True, reserved=_MIN_BAR_CELLS),
-)
-"""The columns of the task-name table below the queues. The last holds `state_bar`."""
-
-
-def tasks_in_bar(total: NameTotal) -> int:
-    """Return the number of a name's tasks that are live or have failed."""
-    return sum(total.by_state.get(state, 0) for state in BAR_GLYPHS)
-
-
-def state_bar(total: NameTotal, full_count: int, width: int) -> Cell:
-    """Return a bar that is divided by state, in which every state with a task has at least one cell.
-
-    A task takes one cell at most, so that a handful of tasks does not look like a backlog.
-
-    Args:
-        total: The tasks of one name.
-        full_count: The number of tasks that the longest bar of the list shows.
-        width: The cells that a bar may take.
-    """
-    # Reserve one column per state, because each state's segment is rounded up.
-    room = min(max(width - len(BAR_GLYPHS), 1), full_count)
-    return tuple(
-        (glyph * ceil(tasks * room / full_count), cells.STYLES[state])
-        for state, glyph in BAR_GLYPHS.items()
-        if (tasks := total.by_state.get(state))
-    )
 
 
 def _queue(queue: QueueRow, context: CellContext) -> Cell:

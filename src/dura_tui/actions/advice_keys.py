@@ -1,0 +1,44 @@
+"""Rewrites advice for the screen, where a key does the job of the `dura` command that the advice names.
+
+The commands, the JSON and the screens share one advice. It keeps a command for which the screen has no key, as
+in read-only mode.
+"""
+
+import re
+from collections.abc import Container
+from typing import Final
+
+from dura.monitor.format.cells import Cell
+from dura_tui.actions.registry import ACTIONS
+from dura_tui.app_protocol import RunningApp
+
+_COMMAND: Final = re.compile(r"(?P<verb>\b(?:run|use) )?`dura (?P<command>schedule PATH \w+|[\w-]+)[^`]*`")
+
+_READING: Final = ("why", "task")
+"""The commands that print what a task's page shows."""
+
+_ACTIONS: Final = {"schedule PATH resume": "resume", "schedule PATH run": "run-schedule"}
+
+_PLACES: Final = {"pause": " in Queues", "resume": " in Queues"} | dict.fromkeys(_ACTIONS, " in Schedules")
+"""Where the key of a command works, unless that is on a task."""
+
+
+def with_keys(advice: str, app: RunningApp, offered: Container[str]) -> Cell:
+    """Return the advice with keys in place of commands, as in `or press X if another worker is free`.
+
+    `offered` has the names of the actions that apply to the row under the cursor. The key of any other action is
+    followed by the place where it works.
+    """
+    pieces, done = list[tuple[str, str]](), 0
+    for found in _COMMAND.finditer(advice):
+        command = found["command"]
+        name = _ACTIONS.get(command, command)
+        key = "enter" if command in _READING else None
+        if name in ACTIONS and app.operator.why_read_only is None:
+            key = app.keymap.for_action(f"act('{name}')")
+        if key:
+            place = "" if name in offered else _PLACES.get(command, " on the task")
+            before = advice[done : found.start()] + ("press " if found["verb"] else "")
+            pieces += [(before, ""), (key, "bold blue"), (place, "")]
+            done = found.end()
+    return (*pieces, (advice[done:], ""))
