@@ -8,12 +8,30 @@ from dura.base.ids import new_id
 from dura.engine import DurableEngine
 from dura.store.claims import pool_registry
 from dura.store.statistics.recorder import reset_judgements
-from dura.store.statistics.time_series import LATEST, Durations, Period, periods_of, replace_periods, text_at
+from dura.store.statistics.time_series import (
+    DAY,
+    HOUR,
+    LATEST,
+    REMOVED_BY_HOUR,
+    REMOVED_LATELY,
+    Durations,
+    Period,
+    periods_of,
+    replace_periods,
+    text_at,
+)
 from dura.workers.background.pool_heartbeat import DURA_VERSION
 
-__all__ = ["Durations", "Period", "add_stopped_pool", "change_series", "learn_anew"]
+__all__ = ["Durations", "Period", "add_removed_counts", "add_stopped_pool", "change_series", "learn_anew"]
 
 _ALL_ROWS: Final = 1_000_000
+
+
+_ADD_REMOVED: Final = """
+    INSERT INTO dura_removed_counts (seconds, period, completed, failed) VALUES (?, ?, ?, ?)
+    ON CONFLICT (seconds, period) DO UPDATE SET completed = dura_removed_counts.completed + excluded.completed,
+        failed = dura_removed_counts.failed + excluded.failed
+"""
 
 
 def change_series(engine: DurableEngine, name: str, change: Callable[[list[Period]], list[Period]]) -> None:
@@ -22,6 +40,17 @@ def change_series(engine: DurableEngine, name: str, change: Callable[[list[Perio
     before = periods_of(engine.database.read(lambda db: db.execute(LATEST, values).fetchall()))
     after = change(before)
     engine.database.write(lambda tx: replace_periods(tx, name, before, after))
+
+
+def add_removed_counts(engine: DurableEngine, periods: Sequence[Period]) -> None:
+    """Count the tasks of these periods as removed by a cleanup, so that the throughput includes them."""
+    rows = [
+        (counted.seconds, text_at(each.began)[: counted.chars], each.completed, each.failed_attempts)
+        for counted in (REMOVED_BY_HOUR, REMOVED_LATELY)
+        for each in periods
+        if each.began > engine.now().timestamp() - min(counted.kept_seconds, DAY + HOUR)
+    ]
+    engine.database.write(lambda tx: tx.executemany(_ADD_REMOVED, rows))
 
 
 def learn_anew(engine: DurableEngine) -> None:

@@ -16,7 +16,14 @@ from random import Random
 from typing import Final
 
 from dura import DurableEngine
-from dura.workers.fake_statistics import Durations, Period, add_stopped_pool, change_series, learn_anew
+from dura.workers.fake_statistics import (
+    Durations,
+    Period,
+    add_removed_counts,
+    add_stopped_pool,
+    change_series,
+    learn_anew,
+)
 
 _MINUTE: Final = 60
 _HOUR: Final = 3_600
@@ -94,7 +101,9 @@ def add_series(engine: DurableEngine, ended_at: datetime, dice: Random) -> None:
     usual values while the monitor is already shown.
     """
     for name, habit in _HABITS.items():
-        change_series(engine, name, partial(_joined, habit, [*_periods(name, ended_at.timestamp(), dice)]))
+        week = [*_periods(name, ended_at.timestamp(), dice)]
+        change_series(engine, name, partial(_joined, habit, week))
+        add_removed_counts(engine, week)
     learn_anew(engine)
 
 
