@@ -121,16 +121,11 @@ def paused(snapshot: Snapshot, now: datetime) -> Cell:
 
 def settled(throughput: Throughput) -> Cell:
     """Summarize recent throughput, for example `58 done  1 failed attempt in 10m`."""
-    done, failures = settled_counts(throughput)
+    noun = "failed attempt" if sum(filter(None, throughput.failed)) == 1 else "failed attempts"
+    done, failures = f"{_sum(throughput.completed)} done", f"{_sum(throughput.failed)} {noun}"
     period = duration(throughput.bucket_seconds * len(throughput.failed)).removesuffix(" 00s")
     style = "red" if any(throughput.failed) else FAINT
     return ((done, "bold"), ("  ", ""), (f"{failures} in {period}", style))
-
-
-def settled_counts(throughput: Throughput) -> tuple[str, str]:
-    """Return the completions and failures as two texts, for example `58 done` and `1 failed attempt`."""
-    noun = "failed attempt" if sum(filter(None, throughput.failed)) == 1 else "failed attempts"
-    return f"{_sum(throughput.completed)} done", f"{_sum(throughput.failed)} {noun}"
 
 
 def _sum(counts: Sequence[int | None]) -> str:

@@ -15,8 +15,8 @@ from textual.widget import Widget
 
 from dura.base.text.display import number
 from dura.base.text.display_zone import in_zone
-from dura.monitor.format.cells import FAINT, Cell, bars, cell
-from dura.monitor.format.format_values import at_least
+from dura.monitor.format.cells import EMPTY, FAINT, Cell, bars, cell
+from dura.monitor.format.format_values import NOTHING, at_least
 from dura.monitor.format.print_tables import lines
 from dura.monitor.format.table import CellContext, Column
 from dura.records import QueueRow, Throughput
@@ -28,8 +28,11 @@ COMPLETED: Final = "color(67)"
 MIN_CHART_LINES: Final = 6
 
 LAST_HOUR: Final = Column("LAST HOUR", fills=True, reserved=10, min_width=56)
-BACKLOG: Final = Column("BACKLOG", fills=True, reserved=10, min_width=150)
+BACKLOG: Final = Column("BACKLOG", fills=True, reserved=10, usual=EMPTY)
 """The columns of a queue's small charts, which `queue_rows` fills."""
+
+MIN_WIDE_COLUMNS: Final = 200
+"""From this width on, a screen has room for the backlog's charts, and the overview for tables at its side."""
 
 _AXES: Final = {10: ("10s", 120), 60: ("min", 600), 3_600: ("h", 10_800)}
 """For each length of a bar in seconds, its name and the seconds between two labels of the time axis."""
@@ -47,28 +50,25 @@ _RED_SHARE: Final = 0.1
 class Chart(Widget):
     """Draws completed tasks upwards and failed attempts downwards, at one scale. Old bars give way."""
 
-    _shown: Throughput | None = None
-    _drawn: list[Cell] = []  # noqa: RUF012 - it is replaced, never changed
+    DEFAULT_CLASSES = "pane"
 
-    def put(self, title: Cell, throughput: Throughput, width: int, usual: float | None = None) -> None:
-        """Show a throughput, and in the title its totals.
+    def __init__(self) -> None:
+        super().__init__()
+        self._shown: tuple[Cell, Throughput, float | None] | None = None
+        self._drawn: list[Cell] = []
 
-        Args:
-            title: What is charted.
-            throughput: The bars.
-            width: The chart's outer width, which it does not know before it is first shown.
-            usual: How many tasks usually complete in that time, if known.
-        """
-        most = max((width - self.styles.gutter.width) // 2, 1)
-        shown = replace(throughput, completed=throughput.completed[-most:], failed=throughput.failed[-most:])
-        set_title(self, title, _totals(shown, usual if shown == throughput else None))
-        self._shown = shown
+    def put(self, title: Cell, throughput: Throughput, usual: float | None = None) -> None:
+        """Show a throughput with its totals. `usual` is how many tasks usually complete in that time, if known."""
+        self._shown = title, throughput, usual
         self.on_resize()
 
     def on_resize(self) -> None:
-        width, height = self.size
-        drawn = _with_axis(self._shown, width, height) if self._shown and height > 2 else []
-        if drawn != self._drawn:
+        if self._shown is None or self.size.height < 3:
+            return
+        (title, whole, usual), most = self._shown, max(self.size.width // 2, 1)
+        shown = replace(whole, completed=whole.completed[-most:], failed=whole.failed[-most:])
+        set_title(self, title, note=_totals(shown, usual if shown == whole else None))
+        if (drawn := _with_axis(shown, *self.size)) != self._drawn:
             self._drawn = drawn
             self.refresh()
 
@@ -88,15 +88,16 @@ def queue_rows(
     hours = {each.queue: each for each in context.snapshot.queue_history}
 
     def drawn(queue: QueueRow, column: Column, width: int) -> Cell:
-        hour = hours.get(queue.queue)
-        if hour is None or column not in (LAST_HOUR, BACKLOG):
-            return column.cell(queue, context)
-        if column == BACKLOG:
-            line = sparkline(hour.backlog, (), width, "magenta")
-        else:
+        hour, app = hours.get(queue.queue), table.app
+        if hour and column is LAST_HOUR:
             line = sparkline(
-                hour.completed, hour.failed_attempts, width, COMPLETED, has_colour=not table.app.no_color
+                hour.completed, hour.failed_attempts, width, COMPLETED, has_colour=not app.no_color
             )
+        elif hour and column is BACKLOG and app.size.width >= MIN_WIDE_COLUMNS:
+            line = sparkline(hour.backlog, (), max(width, 1), "magenta")
+        else:
+            found = column.cell(queue, context)
+            return cell("·", FAINT) if found == cell(NOTHING, FAINT) else found
         return (("≤", FAINT), *line[1:]) if hour.is_shared else line
 
     def cells(queue: QueueRow) -> tuple[Cell, ...]:
@@ -135,7 +136,7 @@ def sparkline(
         first = place * len(minutes) // width
         is_red, total = max(minutes[first : max((place + 1) * len(minutes) // width, first + 1)])
         if total <= 0:
-            pieces.append(("·" if total else _LEVELS[0], FAINT))
+            pieces.append(("·" if total else _LEVELS[0], f"dim {FAINT}"))
         elif is_red and not has_colour:
             pieces.append(("x", "red"))
         else:

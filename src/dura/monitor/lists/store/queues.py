@@ -250,12 +250,18 @@ _COUNTED_FROM: Final = {State.PENDING: 48, State.SLEEPING: 60, State.COMPLETED: 
 """For each state, the minimum width of the table at which the state's count column is shown."""
 
 
+def _count_style(state: State) -> str:
+    """Only the failed tasks stand out among the counts."""
+    return cells.ALARM if state == State.FAILED else ""
+
+
 def _in_state(state: State) -> Column:
     def shown(total: NameTotal, _: CellContext) -> Cell:
         found = total.by_state.get(state)
-        return cell(compact(found), cells.STYLES[state]) if found else cell("·", FAINT)
+        return cell(compact(found), _count_style(state)) if found else cell("·", FAINT)
 
-    return Column(state.upper(), len(state), shown, min_width=_COUNTED_FROM.get(state, 0), right=True)
+    word = cells.state_word(state)
+    return Column(word.upper(), len(word), shown, min_width=_COUNTED_FROM.get(state, 0), right=True)
 
 
 def _took(label: str, median: str, p95: str) -> Column:
@@ -298,7 +304,7 @@ def _queue(queue: QueueRow, context: CellContext) -> Cell:
     limits = context.snapshot.queue_limits
     taken = next((each.running for each in limits if each.queue == queue.queue), queue.running)
     used = () if queue.concurrency is None else ((f"  limit {taken}/{queue.concurrency}", "cyan"),)
-    return ((printable(queue.queue), "bold"), *used)
+    return ((printable(queue.queue), ""), *used)
 
 
 def _has_lost_its_workers(queue: QueueRow, snapshot: Snapshot) -> bool:
@@ -342,7 +348,7 @@ def _with_dot_for_zero(column: Column) -> Column:
 
 
 def _queued(state: State, min_width: int) -> Column:
-    style = cells.STYLES[state]
+    style = _count_style(state)
     return _with_dot_for_zero(count(state.upper(), state, len(state), style, min_width=min_width, sort=state))
 
 
@@ -355,7 +361,7 @@ QUEUES: Final[Table[QueueRow]] = Table(
     empty="No tasks yet.",
     columns=(
         Column("QUEUE", 0, _queue, named=True, sort="queue", sort_key="queue"),
-        _with_dot_for_zero(count("READY", "ready", 6, "yellow", capped="ready_capped", sort="ready")),
+        _with_dot_for_zero(count("READY", "ready", 5, capped="ready_capped", sort="ready")),
         Column(
             "OLDEST",
             7,
