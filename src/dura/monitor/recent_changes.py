@@ -8,9 +8,9 @@ from typing import Final
 
 from dura.base.text.display import printable, short_id
 from dura.filters import to_line
-from dura.monitor.format.cells import FAINT, Cell, Name
+from dura.monitor.format.cells import FAINT, Cell, Name, plain
 from dura.monitor.format.format_values import worker_process
-from dura.monitor.format.task_labels import task_name
+from dura.monitor.format.task_labels import with_id
 from dura.monitor.problems.problem import text_filter
 from dura.monitor.problems.worker_problems import takeovers
 from dura.records import AuditQuery, AuditRow, Condition, Snapshot, WorkerRow
@@ -84,7 +84,7 @@ def _action(entry: AuditRow) -> Cell:
     """Describe an audit entry, for example `ann@desk cancelled order ord_17 1f3a9c02, because paid meanwhile`."""
     what = printable(entry.target)
     if entry.task_id is not None:
-        what = task_name(entry) if entry.name else f"task {short_id(entry.task_id)}"
+        what = plain(with_id(entry)) if entry.name else f"task {short_id(entry.task_id)}"
     elif entry.total is not None and entry.after != f"changed {entry.total} of {entry.total}":
         many, colon, which = what.partition(": ")
         what = f"{many} ({printable(entry.after or '')}){colon}{which}"

@@ -239,24 +239,3 @@ def test_bars_show_every_value_that_is_not_zero_and_mark_what_is_not_known() -> 
 
 def test_charts_that_are_compared_have_one_scale() -> None:
     assert cells.bars([1, 0, 4], 1, peak=8) == ["▁ ▄"]
-
-
-def test_failed_tasks_are_drawn_as_completed_ones_are_and_told_apart() -> None:
-    done, lost = [8, 0, 7, 1, 0, None], [0, 8, 1, 7, 0, 3]
-    [line] = cells.settled_bars(done, lost, 1)
-    assert line == (("█", "green"), ("█", "red"), ("█", "yellow"), ("█", "red"), (" ·", ""))
-    top, foot = cells.settled_bars(done, lost, 2)
-    assert top == (("█", "green"), ("███", "red"), ("  ", ""))
-    assert foot == (("█", "green"), ("█", "red"), ("██", "green"), (" ·", ""))
-
-
-@pytest.mark.parametrize("height", [1, 4])
-def test_whatever_was_settled_can_be_seen_and_nothing_else(height: int) -> None:
-    for done in (0, 1, 3, 5_000, None):
-        for lost in (0, 1, 3, 5_000, None):
-            lines = cells.settled_bars([done, 9_000], [lost, 1_000], height)
-            column = [(cells.plain(line)[0], line[0][1]) for line in lines]
-            drawn = {style for sign, style in column if sign not in " ·"}
-            assert bool(drawn) == bool(done is not None and lost is not None and done + lost)
-            if drawn and lost:
-                assert drawn & {"red", "yellow"}

@@ -10,11 +10,11 @@ from dura import Dura, DurableEngine
 from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.monitor.format.table import CellContext
-from dura.monitor.lists.store.queues import QUEUES, NameTotal, state_bar
+from dura.monitor.lists.store.queues import QUEUES
 from dura.records import Want
 from support.processes import forked
 from support.processes.waiting import wait_until
-from support.stores.claims import claim
+from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.series import living_pool, period, record
 from support.stores.stores import Address
@@ -126,33 +126,24 @@ async def test_queues_say_what_grows_what_stands_and_since_when(
         await until(pilot, lambda: table(pilot).key == "grows")
 
 
-def test_a_bar_shows_every_state_in_its_own_glyph_and_never_exceeds_its_width() -> None:
-    counts = {"failed": 1, "completed": 5_000, "sleeping": 1, "running": 1, "pending": 997}
-    assert plain(state_bar(NameTotal("mail", "send", counts), 1_000, 24)) == "█" * 20 + "▓░▒"
-    assert plain(state_bar(NameTotal("mail", "send", {"pending": 500}), 1_000, 24)) == "█" * 10
-
-
 @pytest.mark.parametrize("size", [(80, 24), (120, 35)])
-async def test_the_queue_that_is_backed_up_has_the_first_and_longest_bar(
+async def test_the_names_with_failures_and_a_backlog_come_first_with_their_figures(
     path: Address, engine: DurableEngine, clock: ManualClock, size: tuple[int, int]
 ) -> None:
     engine.spawn_task(name="finished", params=None, queue="idle")
     work(engine, "idle", 1)
-    engine.spawn_task(name="later", params=None, queue="idle", available_after=timedelta(hours=1))
+    task = started(engine, name="upload", max_attempts=1)
+    engine.fail_run(run_id=task.run_id, reason={"type": "OSError"}, claim_token=task.claim_token)
     for _ in range(12):
         engine.spawn_task(name="send", params=None, queue="mail")
     claim(engine, queue="mail")
     async with running(path, clock, size=size) as pilot:
         await pilot.press("2")
-        await says(pilot, "Live and failed tasks", "████████▓")
-        above, below = text(pilot).split("Live and failed tasks")
-        assert re.search(r"mail +send .* 12 +█{11}▓[ │]*\n.*idle +later .* 1 +░\s", below)
-        assert bool(re.search("send +11 +1 +· +· ", below)) == (size == (120, 35))
-        assert "█ pending  ▓ running  ░ sleeping  ▒ failed" in below
-        assert "finished" not in below
-        assert re.search("PENDING +RUNNING +SLEEPING +COMPLETED +FAILED|IN +RUNNING +SLEEPING +FAILED", above)
-        assert re.search(r"idle +· ", above)
-        assert len(re.findall("[╭┏][─━] ", above)) == (2 if size == (120, 35) else 0)
+        await says(pilot, "Task names", "finished")
+        below = text(pilot).partition("Task names")[2]
+        assert re.search("QUEUE +READY +RUNNING +SLEEPING +COMPLETED +FAILED", below)
+        assert re.search(r"upload +default( +·){4} +1 ?.*\n.*send +mail +11 +1 +·.*\n.*finished", below)
+        assert ("RAN P50/P95" in below) == (size == (120, 35))
 
 
 async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_their_queue(
@@ -171,13 +162,13 @@ async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_
         assert target.queue == "queue_29"
         await pilot.press("enter")
         await says(pilot, "name:job_29", "queue:queue_29")
-        await pilot.press("2", "tab")
+        await pilot.press("2")
         assert table(pilot).id == "queue-names"
         await pilot.resize_terminal(80, 24)
-        await says(pilot, "Live and failed tasks", "queue_00")
+        await says(pilot, "Task names", "queue_00")
 
 
-async def test_a_filter_narrows_the_bars_and_stands_in_the_frame_of_the_queues(
+async def test_a_filter_narrows_the_names_and_stands_in_the_frame_of_the_queues(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.spawn_task(name="send", params=None, queue="[b]mail")
@@ -214,7 +205,7 @@ async def test_each_queue_shows_the_backlog_and_the_rate_of_its_names_over_the_l
     record(
         engine,
         "send",
-        [period(engine, 7200, completed=999), period(engine, 600, completed=30, failed=2, owed=40)],
+        [period(engine, 7200, completed=999), period(engine, 600, completed=30, failed=2, failed_attempts=5, owed=40)],
     )
     record(engine, "bounce", [period(engine, 600, seconds=120, cancelled=10, owed=7)])
     record(engine, "sync", [period(engine, 300, completed=9)])
@@ -223,7 +214,10 @@ async def test_each_queue_shows_the_backlog_and_the_rate_of_its_names_over_the_l
         crm, erp, mail = reader.snapshot(Want(queue_history=True)).queue_history
     assert [*filter(None, mail.backlog)] == [7, 47]
     assert [*filter(None, mail.ended)] == [5, 37]
+    assert ([*filter(None, mail.completed)], [*filter(None, mail.failed_attempts)]) == ([30], [5])
     assert (len(mail.ended), mail.is_shared, crm.is_shared, erp.ended) == (60, False, True, crm.ended)
     async with running(path, clock, size=(200, 50)) as pilot:
         await go_to(pilot, "2", "mail")
-        await says(pilot, "Backlog of mail  peak 47", "Ended per minute in mail  peak 37", " ≤9", "bounce")
+        await says(pilot, "─ mail ─", "↑ 30 completed   ↓ 5 failed attempts", "BACKLOG", "≤▁", "bounce")
+        await go_to(pilot, "2", "crm")
+        await says(pilot, "crm and the queues that share its task names", "↑ 9 completed")

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura_tui.views.overview import OverviewView
 from dura_tui.views.view import View
 from support.stores.clocks import ManualClock
 from support.stores.series import HOUR, bad_deploys, living_pool, period, record, stopped_pool
@@ -30,12 +29,9 @@ async def test_enter_leads_from_a_name_to_its_history_and_its_tasks_and_escape_l
     engine.spawn_task(name="mail", params=None)
     record(engine, "mail", [period(engine, 0, completed=5)])
     async with running(path, clock) as pilot:
-        main, overview = monitor(pilot).main, view(pilot)
-        assert isinstance(overview, OverviewView)
-        await until(pilot, lambda: "history" in main.panes.views and overview.name_table.keys)
-        overview.name_table.focus()
-        await caught_up(pilot)
-        await pilot.press("enter")
+        main = monitor(pilot).main
+        await until(pilot, lambda: "history" in main.panes.views)
+        await pilot.press("2", "tab", "enter")
         await says(pilot, "RATE", "FAILING", "DURATION", "BACKLOG", "5 completed")
         await pilot.press("enter")
         assert main.shown == "tasks"
@@ -43,7 +39,7 @@ async def test_enter_leads_from_a_name_to_its_history_and_its_tasks_and_escape_l
         await pilot.press("escape")
         assert main.shown == "history"
         await pilot.press("escape")
-        assert main.shown == "overview"
+        assert (main.shown, main.focused.id) == ("queues", "queue-names")
 
 
 async def test_the_cursor_reads_a_minute_and_stays_on_it_as_time_passes(

@@ -18,8 +18,8 @@ def fail(engine, name, error):
     engine.fail_run(run_id=task.run_id, reason={"type": error}, claim_token=task.claim_token)
 
 
-def labels(pilot):
-    return {key: row.cells[0][1][0].strip() for key, row in view(pilot).problem_table.rows.items()}
+def row_with(pilot, word):
+    return next(line for line in text(pilot).splitlines() if word in line)
 
 
 def highlighted(pilot):
@@ -28,7 +28,7 @@ def highlighted(pilot):
 
 
 async def test_due_next_returns_to_its_top_without_the_focus(path, engine, clock):
-    for number in range(12):
+    for number in range(20):
         engine.spawn_task(name=f"job{number:02}", params=None, available_after=timedelta(hours=1 + number))
     async with running(path, clock) as pilot:
         due = view(pilot).due_table
@@ -45,14 +45,13 @@ async def test_a_problem_names_or_counts_all_its_task_names(path, engine, clock)
         for name in names:
             fail(engine, name, error)
     async with running(path, clock) as pilot:
-        await says(pilot, "2 tasks failed")
-        assert re.fullmatch(r"….*sync_invoice.* \+1", labels(pilot)["OSError"])
-        assert re.fullmatch(r"….*refund_order.* \+1", labels(pilot)["KeyError"])
+        await says(pilot, "failed: OSError", "failed: KeyError")
+        assert re.search(r"….*sync_invoice.* \+1 ×2", row_with(pilot, "OSError"))
+        assert re.search(r"….*refund_order.* \+1 ×2", row_with(pilot, "KeyError"))
+        await pilot.press("enter")
+        await says(pilot, CREDIT_NOTE)
         await pilot.resize_terminal(200, 50)
-        await until(
-            pilot, lambda: all(CREDIT_NOTE in each and ", " in each for each in labels(pilot).values())
-        )
-        await says(pilot, *labels(pilot).values())
+        await says(pilot, f"{INVOICE} +1", f"{REFUND} +1")
 
 
 async def test_the_newest_namespace_is_highlighted_only_if_that_is_certain(path, engine, clock, monkeypatch):

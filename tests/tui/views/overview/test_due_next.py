@@ -1,4 +1,4 @@
-"""The overview shows what is due next, and a lease is extended and a retry woken without leaving it."""
+"""The overview shows what is running and due next, and a lease is extended and a retry woken without leaving it."""
 
 from datetime import timedelta
 
@@ -6,7 +6,6 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.monitor import Monitor
-from dura.monitor.format.format_values import NOTHING
 from dura.records import TaskRow, Want
 from dura_tui.first_read import OVERVIEW
 from support.stores.claims import at_once, started
@@ -32,17 +31,18 @@ def is_due(task: TaskRow, clock: ManualClock) -> bool:
     return task.due_at is None or task.due_at <= clock()
 
 
-def due_lines(pilot: Screen) -> list[str]:
-    """The rows of Due next on a narrow screen, with single spaces."""
-    shown = text(pilot).partition("─ Due next")[2].partition("─ Tasks")[0]
-    return [" ".join(line.split()) for line in shown.splitlines()[1:] if line]
+def lines_of(pilot: Screen, name: str) -> list[str]:
+    """The rows of one of the view's tables, with single spaces."""
+    left, top, right, bottom = view(pilot).query_one(f"#{name}").content_region.corners
+    lines = (line[left:right].strip("▌").split() for line in text(pilot).splitlines()[top + 1 : bottom])
+    return [" ".join(line) for line in lines if line]
 
 
-async def tab_to_due_next(pilot: Screen) -> None:
-    for _ in range(3):
-        if table(pilot).id != "due":
+async def tab_to(pilot: Screen, name: str) -> None:
+    for _ in range(4):
+        if table(pilot).id != name:
             await pilot.press("tab")
-    assert table(pilot).id == "due"
+    assert table(pilot).id == name
 
 
 async def test_an_unrenewed_lease_is_named_before_it_expires_and_x_y_extends_it(
@@ -51,13 +51,13 @@ async def test_an_unrenewed_lease_is_named_before_it_expires_and_x_y_extends_it(
     task = started(engine, name="export", lease=60)
     ends = clock() + timedelta(seconds=60)
     async with running(path, clock) as pilot:
-        await says(pilot, "no alarm", "lease ends")
+        await says(pilot, "✓ No problems", "export")
         await tick(pilot, clock, 46)
         await pilot.press("r")
-        await says(pilot, "▲ export  loses its lease in 14s", "x extend", "X release", task.task_id[-8:])
+        await says(pilot, "▲ export", "loses its lease in 14s", "x extend", "X release")
         await pilot.press("x", "y")
         assert stored(path, clock, task.task_id).due_at > ends
-        await until(pilot, lambda: "no alarm" in text(pilot) and "→ Extend" not in text(pilot))
+        await says(pilot, "✓ No problems")
         assert monitor(pilot).main.shown == "overview"
 
 
@@ -66,7 +66,7 @@ async def test_w_y_wakes_a_retrying_task_from_its_problem(
 ) -> None:
     task_id = back_off(engine)
     async with running(path, clock) as pilot:
-        await says(pilot, "TimeoutError: no answer", "w wake")
+        await says(pilot, "retrying: TimeoutError", "w wake")
         assert table(pilot).id == "problems"
         await pilot.press("w", "y")
         assert is_due(stored(path, clock, task_id), clock)
@@ -94,48 +94,58 @@ async def test_w_y_wakes_a_retrying_task_from_due_next(
     clock.advance(1)
     second = back_off(engine)
     async with running(path, clock) as pilot:
-        await tab_to_due_next(pilot)
+        await tab_to(pilot, "due")
         await pilot.press("j")
-        await says(pilot, f"sync_crm  {second[-8:]}  TimeoutError: no answer", "w wake")
+        assert view(pilot).task_id() == second
         await pilot.press("w", "y")
         assert [is_due(stored(path, clock, each), clock) for each in (first, second)] == [False, True]
 
 
-async def test_a_lease_is_extended_opened_and_released_from_due_next(
+async def test_a_lease_is_extended_opened_and_released_from_running(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task_id = started(engine, name="export", lease=60).task_id
     async with running(path, clock) as pilot:
-        await tab_to_due_next(pilot)
-        await says(pilot, f"export  {task_id[-8:]}  worker w1")
+        await tab_to(pilot, "running")
+        await says(pilot, "x extend", "X release")
         await pilot.press("x", "y")
         assert stored(path, clock, task_id).due_at > clock() + timedelta(seconds=60)
         await pilot.press("enter")
         assert monitor(pilot).main.view.task_id() == task_id
         await pilot.press("escape")
-        assert table(pilot).id == "due"
+        assert table(pilot).id == "running"
         await pilot.press("X", "y")
         assert stored(path, clock, task_id).state == "pending"
 
 
-async def test_the_nearest_end_comes_first_and_each_has_its_progress(
+async def test_running_has_the_progress_and_due_next_has_the_nearest_time_first(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
-    async with running(path, clock, size=(100, 30)) as pilot:
+    async with running(path, clock, size=(200, 50)) as pilot:
         await says(pilot, "Due next")
-        assert due_lines(pilot) == [
-            "1m 00s ● resize_image resize_image ────── 0/2 lease ends",
-            f"1m 30s ↻ sync_crm sync_crm {NOTHING} retry",
-            f"5m 00s ◷ remind {NOTHING} starts",
-            "10m ◆ charge_order ord_1 ━━──── 1/3 wait times out",
-        ]
-        await tick(pilot, clock, 100)
-        await pilot.press("r")
-        # An expired lease stays at the top. A task that only waits for a worker does not hide what comes next.
-        assert [line.split()[:3] for line in due_lines(pilot)] == [
-            ["40s", "ago", "●"], ["3m", "20s", "◷"], ["8m", "20s", "◆"], ["10s", "ago", "↻"],
+        [lease] = lines_of(pilot, "running")
+        assert all(word in lease for word in ("resize_image", "─ 0/2", "1m 00s", "web1:4711"))
+        assert lines_of(pilot, "due") == [
+            "1m 30s ↻ sync_crm sync_crm retries", "5m 00s ◐ remind starts", "10m ◆ charge_order ord_1 times out",
         ]  # fmt: skip
+        await tick(pilot, clock, 130)
+        await pilot.press("r")
+        # A task that only waits for a worker does not hide what comes next.
+        assert [each.name for each in view(pilot).due_table.records.values()] == ["remind", "charge_order", "sync_crm"]
+
+
+async def test_an_idle_store_shows_what_is_due_until_a_task_runs_and_that_a_pause_stops_it(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.spawn_task(name="remind", params=None, queue="mail", available_after=timedelta(minutes=9))
+    engine.pause_queue("mail")
+    async with running(path, clock) as pilot:
+        await says(pilot, "Due next", "queue paused")
+        assert "starts" not in text(pilot)
+        started(engine, name="export")
+        await says(pilot, "Running", "export")
+        assert "Due next" not in text(pilot)
 
 
 def test_only_the_nearest_tasks_are_read(path: Address, engine: DurableEngine, clock: ManualClock) -> None:
@@ -144,9 +154,9 @@ def test_only_the_nearest_tasks_are_read(path: Address, engine: DurableEngine, c
         engine, lambda: [engine.spawn_task(name="job", params=None, available_after=each) for each in delays]
     )
     with Monitor(path, clock=clock) as reader:
-        page = reader.snapshot(OVERVIEW).tasks
-    assert [task.due_at - clock() for task in page.tasks] == sorted(delays)[:20]
-    assert page.sorted_of is None, "an index gives this order"
+        snapshot = reader.snapshot(OVERVIEW)
+    assert [task.due_at - clock() for task in snapshot.sleepers] == sorted(delays)[:20]
+    assert snapshot.tasks.sorted_of is None, "an index gives this order"
 
 
 @pytest.mark.parametrize("size", [(80, 24), (120, 34)], ids=str)
@@ -157,8 +167,6 @@ async def test_dotted_names_keep_the_part_that_differs(
     for end in ends:
         back_off(engine, f"bookshelf.services.tasks.{end}")
     async with running(path, clock, size=size) as pilot:
-        for part in ("problems", "due", "names"):
-            rows = view(pilot).query_one(f"#{part}")
-            lines = rows.render_lines(rows.outer_size.region)
-            shown = "".join(line.text for line in lines[rows.gutter.top + rows._top_lines :])
-            assert all(end in shown for end in ends), shown
+        for key, part in (("1", "problems"), ("1", "due"), ("2", "queue-names")):
+            await pilot.press(key)
+            await until(pilot, lambda part=part: all(end in "".join(lines_of(pilot, part)) for end in ends))

@@ -3,16 +3,20 @@
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.monitor.problems.collect import problems, with_verdict
+from dura.monitor.format.cells import plain
 from dura.records import Want
+from dura_tui.actions.advice_keys import with_keys
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import Keymap
 from dura_tui.views.problems import _target
 from support.stores.claims import started
 from support.stores.clocks import ManualClock
-from support.stores.series import living_pool
+from support.stores.series import living_pool, stopped_pool
 from support.stores.stores import Address
 from tui.support.harness import (
     Screen,
@@ -51,29 +55,79 @@ def line_of(pilot: Screen, word: str) -> int:
     return next(place for place, line in enumerate(text(pilot).splitlines()) if word in line)
 
 
-async def test_seven_problems_fit_on_a_small_screen_and_no_table_is_squeezed(
+def row_of(pilot: Screen, word: str) -> str:
+    return " ".join(text(pilot).splitlines()[line_of(pilot, word)].strip("│▌ ").split())
+
+
+async def test_seven_problems_fit_on_a_small_screen_above_the_queues_and_the_running_tasks(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     pause_queues(engine, clock, 7)
     async with running(path, clock) as pilot:
-        await says(pilot, "─ Needs attention", "─ Due next", "─ Tasks", "job03")
-        assert text(pilot).count(" is paused; 1 task waits") == 7
+        await says(pilot, "Problems", "Queues  4 of 7", "No task is running.")
+        assert text(pilot).count("paused; 1 task waits") == 7
         assert "Recent changes" not in text(pilot)
 
 
-async def test_the_selected_problem_shows_what_its_row_cuts_and_the_keys_that_help(
+@pytest.mark.parametrize(("size", "detail"), [((80, 24), ""), ((130, 38), " no [b]day[/b]")], ids=str)
+async def test_a_problem_is_one_aligned_row_with_its_reason_its_age_and_its_key(
+    path: Address, engine: DurableEngine, clock: ManualClock, size: tuple[int, int], detail: str
+) -> None:
+    fail(engine, "no [b]day[/b]")
+    clock.advance(480)
+    fail(engine, "no [b]day[/b]")
+    pause_queues(engine, clock, 1)
+    async with running(path, clock, size=size) as pilot:
+        await says(pilot, "Z resume")
+        assert row_of(pilot, "×2") == f"▲ import_catalog ×2 failed: KeyError{detail} 9m R requeue"
+        assert row_of(pilot, "▲ queue") == "▲ queue queue00 paused; 1 task waits 1m Z resume"
+        header, failed, paused = text(pilot).splitlines()[line_of(pilot, "WHY") :][:3]
+        assert header.index("WHY") == failed.index("failed") == paused.index("paused")
+        assert header.index("KEY") == failed.index("R requeue") == paused.index("Z resume")
+
+
+async def test_enter_unfolds_all_sentences_of_a_problem_and_then_opens_its_list(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
-    fail(engine, "the supplier's file has no column for [b]the day[/b] on which its prices begin")
+    task_id = fail(engine, "the supplier has sent no [b]prices[/b], " * 6 + "says Ada")
     engine.pause_queue("empty")
     async with running(path, clock) as pilot:
-        await says(pilot, "begin", "[b]the day[/b]", "R requeue  K acknowledge")
-        assert "on which its prices begin → Requeue it, or acknowledge the failure." in unbroken(pilot)
-        await pilot.press("j")
-        await says(pilot, "→ Resume the queue with `dura resume`.   Z resume")
-        assert line_of(pilot, "→ Resume") == line_of(pilot, "is paused") + 1
-        await pilot.press("tab")
-        await gone(pilot, "Z resume")
+        await says(pilot, "enter explain")
+        for folds in (("j", "k"), ("escape",), ("tab", "shift+tab")):
+            assert "Ada" not in text(pilot)
+            await pilot.press("enter")
+            await says(pilot, "[b]prices[/b]", "queue empty", "enter open")
+            assert "says Ada → Requeue it, or acknowledge the failure." in unbroken(pilot)
+            await pilot.press(*folds)
+        await pilot.press("enter", "enter")
+        assert (view(pilot).id, view(pilot).task_id()) == ("failures", task_id)
+
+
+@pytest.mark.parametrize(("read_only", "how"), [(False, "f3"), (True, "`dura resume`")])
+async def test_advice_names_a_command_only_if_no_key_does_the_job(
+    path: Address, engine: DurableEngine, clock: ManualClock, read_only: bool, how: str
+) -> None:
+    engine.pause_queue("empty")
+    settings = Settings(keymap=Keymap({"resume": ["f3"]}))
+    async with running(path, clock, settings=settings, read_only=read_only) as pilot:
+        await pilot.press("enter")
+        await says(pilot, f"→ Resume the queue with {how}.")
+        assert ("f3 resume" in text(pilot)) != read_only
+
+
+async def test_advice_says_where_a_key_works_and_keeps_the_commands_that_have_none(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shown = {
+        "or run `dura release` if a worker is free": "or press X if a worker is free",
+        "save them with `dura pause`; use `dura emit`": "save them with z in Queues; press e on the task",
+        "resume each with `dura schedule PATH resume NAME`": "resume each with Z in Schedules",
+        "run `dura why shop.db 1f3a9c02` to see": "press enter to see",
+        "delete it with `dura schedule PATH delete NAME`": "delete it with `dura schedule PATH delete NAME`",
+        "use `dura worker --lease`": "use `dura worker --lease`",
+    }
+    async with running(path, clock) as pilot:
+        assert {each: plain(with_keys(each, monitor(pilot), ("release",))) for each in shown} == shown
 
 
 async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overview(
@@ -81,7 +135,7 @@ async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overvie
 ) -> None:
     pause_queues(engine, clock, 2)
     async with running(path, clock, settings=Settings(keymap=Keymap({"resume": ["f3"]}))) as pilot:
-        await says(pilot, "→ Resume the queue.   f3 resume")
+        await says(pilot, "f3 resume")
         await pilot.press("j")
         chosen = table(pilot).record.filter
         await pilot.press("f3")
@@ -106,31 +160,12 @@ def test_the_keys_and_their_targets_do_not_depend_on_words(
     assert (targets[2].many.title, targets[3].name) == ("failed with KeyError", "ship")
 
 
-async def test_a_long_problem_takes_three_lines_and_hides_no_other_until_enter_shows_the_rest(
-    path: Address, engine: DurableEngine, clock: ManualClock
-) -> None:
-    task_id = fail(engine, "the supplier has sent no prices, " * 7 + "says Ada")
-    for queue in "abc":
-        engine.pause_queue(queue)
-    async with running(path, clock) as pilot:
-        await says(pilot, "import_catalog", "enter more")
-        assert line_of(pilot, "queue a") == line_of(pilot, "▲ import_catalog") + 3
-        assert (text(pilot).count("is paused"), "Ada" in text(pilot)) == (3, False)
-        await pilot.press("enter")
-        await says(pilot, "Ada", "enter open")
-        await pilot.press("j", "k")
-        assert "Ada" not in text(pilot)
-        await pilot.press("enter", "enter")
-        assert view(pilot).task_id() == task_id
-        assert view(pilot).id != "overview"
-
-
 async def test_requeueing_a_problem_leaves_acknowledged_failures_alone(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     seen = fail(engine)
     async with running(path, clock) as pilot:
-        await says(pilot, "K acknowledge")
+        await says(pilot, "R requeue")
         await pilot.press("K")
         await says(pilot, "1 task", "y acknowledge")
         await pilot.press("y")
@@ -148,7 +183,7 @@ async def test_a_question_is_answered_from_the_overview(
 ) -> None:
     ask(engine, started(engine, name="ship", params=None), "Ship it?", {"type": "boolean"})
     async with running(path, clock) as pilot:
-        await says(pilot, "no alarm", "i answer")
+        await says(pilot, "✓ No alarm", "1 question", "i answer")
         await pilot.press("i")
         await says(pilot, "Ship it?")
 
@@ -161,6 +196,7 @@ async def test_a_remedy_for_tasks_that_must_be_chosen_leads_to_their_list(
         engine.fail_run(run_id=task.run_id, reason={"type": error}, claim_token=task.claim_token)
     clock.advance(2 * 86_400)
     async with running(path, clock) as pilot:
+        await pilot.press("enter")
         await says(pilot, "2 tasks failed 2d ago", "enter, then K acknowledge")
         await pilot.press("enter", "R")
         await says(pilot, "failed with", "1 task", "y requeue")
@@ -176,29 +212,18 @@ async def test_an_action_that_is_no_remedy_ignores_the_selected_problem(
         await says(pilot, "Emit an event", "Give the event a name.")
 
 
-async def test_read_only_mode_has_the_advice_without_a_key(
+async def test_recent_changes_and_due_next_stand_at_the_side_from_200_columns(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
-    pause_queues(engine, clock, 1)
-    async with running(path, clock, read_only=True) as pilot:
-        await says(pilot, "→ Resume the queue.")
-        assert "Z resume" not in text(pilot)
-
-
-async def test_tab_reaches_the_recent_changes_that_have_no_room(
-    path: Address, engine: DurableEngine, clock: ManualClock
-) -> None:
-    pause_queues(engine, clock, 20)
-    async with running(path, clock) as pilot:
-        await says(pilot, "tab next table")
-        before = text(pilot)
-        assert "Recent changes" not in before
+    fill(engine)
+    engine.pause_queue("other")
+    async with running(path, clock, size=(200, 50)) as pilot:
+        await says(pilot, "Recent changes", "was paused by a program", "Due next", "remind", "BACKLOG")
         await pilot.press("tab")
-        await says(pilot, "job00", "enter history")
-        await pilot.press("tab")
-        await says(pilot, "─ Recent changes", "was paused by a program")
-        await pilot.press("tab")
-        await until(pilot, lambda: text(pilot) == before)
+        assert table(pilot).id == "changes"
+        await pilot.resize_terminal(199, 50)
+        await until(pilot, lambda: not any(each in text(pilot) for each in ("Recent", "Due next", "BACKLOG")))
+        assert table(pilot).id == "problems"
 
 
 async def test_the_last_of_many_problems_has_its_remedy_below_it(
@@ -206,12 +231,12 @@ async def test_the_last_of_many_problems_has_its_remedy_below_it(
 ) -> None:
     pause_queues(engine, clock, 20)
     async with running(path, clock) as pilot:
-        await pilot.press("G")
-        await says(pilot, "↑ 10 more")
-        assert line_of(pilot, "→ Resume") == line_of(pilot, f"▲ {table(pilot).record.label}") + 1
-        await pilot.click("#problems", offset=(5, 1))
-        await until(pilot, lambda: table(pilot).cursor_row == 10)
-        assert line_of(pilot, "→ Resume") == line_of(pilot, "Needs attention") + 2
+        await says(pilot, "Problems  9 of 20")
+        await pilot.press("G", "enter")
+        await says(pilot, "→ Resume")
+        assert line_of(pilot, "→ Resume") == line_of(pilot, f"▲ {table(pilot).record.label}") + 2
+        await pilot.press("k")
+        await says(pilot, "Problems  9 of 20", "Running")
 
 
 async def test_the_cursor_goes_to_the_first_problem_until_the_user_moves_it(
@@ -219,7 +244,7 @@ async def test_the_cursor_goes_to_the_first_problem_until_the_user_moves_it(
 ) -> None:
     engine.spawn_task(name="job", params=None, queue="other", available_after=timedelta(hours=1))
     async with running(path, clock) as pilot:
-        assert table(pilot).id == "names"
+        assert table(pilot).id == "queue-figures"
         engine.pause_queue("empty")
         await says(pilot, "Z resume")
         fail(engine)
@@ -231,18 +256,47 @@ async def test_the_cursor_goes_to_the_first_problem_until_the_user_moves_it(
         assert table(pilot).record.label == "queue empty"
 
 
-async def test_the_large_chart_needs_45_rows_and_something_to_show(
+async def test_the_throughput_gives_way_first_and_needs_something_to_show(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
-    async with running(path, clock) as pilot:
-        for width, height in ((80, 24), (40, 12), (120, 44), (200, 45)):
-            await pilot.resize_terminal(width, height)
-            await until(pilot, lambda height=height: ("10 minutes ago" in text(pilot)) == (height == 45))
-        clock.advance(700)
+    pause_queues(engine, clock, 3)
+    async with running(path, clock, size=(130, 38)) as pilot:
+        await says(pilot, "Throughput", "↑ 1 completed", "↓ 2 failed attempts", "t last day")
+        for size in ((80, 24), (40, 12)):
+            await pilot.resize_terminal(*size)
+            await gone(pilot, "Throughput")
+            await says(pilot, "Problems", "Queues", "Running")
+        await pilot.resize_terminal(130, 38)
+        await says(pilot, "Throughput")
+        clock.advance(3_700)
         await pilot.press("r")
-        await gone(pilot, "10 minutes ago")
-        await says(pilot, "last 10m: 0 done")
+        await gone(pilot, "Throughput")
+        await pilot.press("t")
+        await says(pilot, "↑ 1 completed", "peak 1/h")
+
+
+async def test_a_store_without_problems_says_so_with_its_figures_and_has_the_chart_at_80_columns(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    done = started(engine, name="mail")
+    engine.complete_run(run_id=done.run_id, claim_token=done.claim_token)
+    started(engine, name="mail")
+    async with running(path, clock) as pilot:
+        await says(pilot, "✓ No problems", "1 task running   0 ready", "↑ 1 completed")
+        assert "WHY" not in text(pilot)
+        await pilot.press("enter")
+        assert view(pilot).filter_now == "queue:default"
+
+
+async def test_a_store_without_a_worker_does_not_claim_to_have_no_problems(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.cancel_task(engine.spawn_task(name="mail", params=None).task_id)
+    stopped_pool(engine, "mail", 600, 1)
+    async with running(path, clock) as pilot:
+        await says(pilot, "no worker is running")
+        assert "No problems" not in text(pilot)
 
 
 async def test_an_empty_store_says_how_to_begin(
@@ -258,7 +312,7 @@ async def test_an_empty_store_says_how_to_begin(
         assert monitor(pilot).screen is not monitor(pilot).main
         await pilot.press("escape")
         engine.spawn_task(name="mail", params=None)
-        await says(pilot, "─ Tasks", "mail  has no worker that knows this task")
+        await says(pilot, "─ Running", "blocked: no worker knows this task")
         assert "no tasks yet" not in text(pilot)
         assert monitor(pilot).main.focused.id == "problems"
 
@@ -270,8 +324,8 @@ async def test_a_name_without_history_opens_its_tasks_and_escape_leads_back(
     async with running(path, clock) as pilot:
         main = monitor(pilot).main
         await until(pilot, lambda: "history" in main.panes.views)
-        await pilot.press("enter")
+        await pilot.press("2", "tab", "enter")
         await until(pilot, lambda: main.shown == "tasks")
         assert "name:mail" in view(pilot).filter_now
         await pilot.press("escape")
-        assert main.shown == "overview"
+        assert main.shown == "queues"
