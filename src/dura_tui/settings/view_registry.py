@@ -96,18 +96,22 @@ TABS: Final = (
     ViewSpec(
         name="leases",
         key="3",
-        help="running tasks, their workers and their leases",
-        drawn_by="simple_lists:LeasesView",
+        help="worker processes, their tasks and their leases",
+        drawn_by="live_tasks.leases:LeasesView",
         tables=(LEASES,),
         filter=ViewFilter((*_RUN_FIELDS, "worker"), _OF_A_TASK, "name:import_* worker:web1* attempts>1"),
     ),
     ViewSpec(
         name="sleeping",
         key="4",
-        help="what sleeping tasks wait for, and until when",
-        drawn_by="simple_lists:SleepingView",
+        help="questions, awaited events and due times",
+        drawn_by="live_tasks.sleeping:SleepingView",
         tables=(SLEEPING,),
-        filter=ViewFilter((*_RUN_FIELDS, "event"), _OF_A_TASK, "name:import_* event:approved* age>1h"),
+        filter=ViewFilter(
+            (*_RUN_FIELDS, "event"),
+            "part of a task, a question or an event",
+            "name:import_* event:approved* age>1h",
+        ),
     ),
     ViewSpec(
         name="tasks",

@@ -1,77 +1,52 @@
-"""The lists of tasks, leases, sleeping runs, approvals, events, workers, schedules and the audit log."""
+"""The lists of tasks, events, schedules and the audit log."""
 
-from collections import Counter
-from dataclasses import replace
 from typing import Final
 
 from textual.app import ComposeResult
 
 from dura.base.reserved_names import schedule_key
 from dura.base.states import State
-from dura.base.text.case_folding import contains
-from dura.base.text.display import plural, printable, short_id
+from dura.base.text.display import printable, short_id
 from dura.base.text.display_zone import date_and_time
 from dura.filters.formatter import quoted
-from dura.monitor import store_summary
-from dura.monitor.format.cells import FAINT, GLYPHS, STYLES, Cell, cell, plain
-from dura.monitor.format.format_values import at_least, attempt_of, audit, compact, rate, who_lost
-from dura.monitor.format.print_tables import to_text
+from dura.monitor.format.cells import FAINT, GLYPHS, STYLES, Cell, cell, plain, state_word
+from dura.monitor.format.format_values import audit, compact
 from dura.monitor.format.table import CellContext, Column
 from dura.monitor.format.task_labels import label, task_cell, with_id
 from dura.monitor.lists.store.audit import AUDIT
 from dura.monitor.lists.store.queues import shown_totals
 from dura.monitor.lists.store.schedules import SCHEDULES, facts
-from dura.monitor.lists.store.workers import (
-    PRESENCES,
-    WORKERS,
-    lease_cells,
-    lost_cells,
-    pool_of,
-    pool_words,
-    presence_of,
-)
 from dura.monitor.lists.tasks.describe_wait import failed_attempt
 from dura.monitor.lists.tasks.events_and_approvals import (
-    APPROVALS,
     EVENTS,
     EventLine,
     answer_in,
     event_lines,
-    heading,
 )
-from dura.monitor.lists.tasks.leases_and_sleepers import LEASES, LEASES_ON_NARROW_SCREEN, SLEEPING
-from dura.monitor.lists.tasks.progress import in_progress
 from dura.monitor.lists.tasks.tasks import AGE_ORDERS, tasks_with
-from dura.monitor.task.explain import where
 from dura.records import (
-    Approval,
     AuditQuery,
     AuditRow,
     AwaitedEvent,
     Condition,
     EventRow,
-    Lease,
-    LostRun,
     ScheduleRow,
-    Sleeper,
     Snapshot,
     TaskPage,
     TaskQuery,
     TaskRow,
     Waiter,
     Want,
-    WorkerRow,
 )
 from dura.records.monitor.queries import states_of_order
 from dura_tui.actions.selection import Selection, Target
 from dura_tui.views.build_selection import all_tasks
 from dura_tui.views.list_view import ListView, PagedView
 from dura_tui.views.row_to_target import task_target
-from dura_tui.views.view import Hint, View
+from dura_tui.views.view import View
 from dura_tui.widgets.filter_line import total
-from dura_tui.widgets.live_table import LiveTable, Row, set_size
+from dura_tui.widgets.live_table import LiveTable, set_size
 from dura_tui.widgets.text_view import PageText, json_view
-from dura_tui.widgets.title_and_footer import Line
 from dura_tui.widgets.wrapping import wrap
 
 PAGE: Final = 200
@@ -151,7 +126,7 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         totals = shown_totals(snapshot) if snapshot.counts_exact and not (self.where or self.sort_now) else {}
         for state in (State.PENDING, State.RUNNING, State.SLEEPING, State.FAILED):
             if count := totals.get(state):
-                name = f" {state}" if self.size.width >= _NARROW else ""
+                name = f" {state_word(state)}" if self.size.width >= _NARROW else ""
                 found.append(cell(f"{GLYPHS[state]} {compact(count)}{name}", STYLES[state]))
         return found
 
@@ -206,174 +181,6 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         self.ask()  # The store sorts this list, so it must be read again.
 
 
-MAX_LEASES_WITH_STEPS: Final = 100
-"""Maximum number of runs whose steps are counted per refresh. The leases that expire first are chosen."""
-
-
-class LeasesView(ListView[Lease]):
-    """The view that lists running tasks with their leases."""
-
-    TABLE = LEASES
-    ORDER = "soonest expiry first"
-    LIMIT = 500
-    STATE = State.RUNNING
-    HAS_TASKS = True
-    NOUN = "run"
-    ALL = "running runs"
-    WILL_APPEAR = "Running tasks appear here, with the time left on their leases."
-    ABOUT = (
-        "This view lists the tasks that are running. Each has a lease, which reserves the task for one "
-        "worker for a limited time. If the lease expires, another worker continues the task.",
-        "EXPIRES IN is the time left on the lease, and the lease that expires first is at the top. The "
-        "bar beside the countdown shrinks during the last two minutes. If the worker has died, the bar is "
-        "red at once.",
-        "STEP is the step that is running now, or the step that finished last. It is red if the step "
-        "hangs, and begins with '✗ gone' if the worker has died.",
-        "STEPS shows the task's finished steps, or the progress that it reports. Steps are counted only "
-        f"for the {MAX_LEASES_WITH_STEPS} tasks whose leases expire first.",
-        "AT EXPIRY says what happens to a task if its lease expires. Normally the task runs again, and the "
-        "column is hidden if that is true of every task. 'fails' means that the task would fail, because it"
-        " has lost its worker too often. 'renewed' means that the lease is not expected to expire, because "
-        "the worker renews it automatically.",
-        "On a wide screen, CRASHES shows how often the run has lost its worker, and how many such losses "
-        "are allowed.",
-    )
-
-    def want(self) -> Want:
-        # Also read `holdups`, which identify hung steps, and the task rows, which have each task's progress.
-        tasks = TaskQuery(state=State.RUNNING, where=self.where, sort="due", limit=MAX_LEASES_WITH_STEPS)
-        return replace(super().want(), holdups=True, tasks=tasks)
-
-    def show_rows(self, context: CellContext) -> int:
-        leases = self.in_order(context.snapshot.leases)
-        self.table.show_records(
-            LEASES_ON_NARROW_SCREEN if self.size.width < _NARROW else self.TABLE, leases, context
-        )
-        return len(leases)
-
-    def describe_row(self, record: Lease, snapshot: Snapshot) -> str:
-        step = next((f"  step {each.step_name}" for each in record.in_progress if each.step_name), "")
-        task = label(record)
-        return f"{self.first_of(snapshot.totals().get(State.RUNNING))}{task}  worker {record.worker_id}{step}"
-
-
-class SleepingView(ListView[Sleeper]):
-    """The view that lists sleeping and waiting tasks."""
-
-    TABLE = SLEEPING
-    ORDER = "soonest due first"
-    LIMIT = 500
-    STATE = State.SLEEPING
-    HAS_TASKS = True
-    NOUN = "run"
-    ALL = "sleeping runs"
-    WILL_APPEAR = "Tasks that sleep or wait appear here, with the time until they are due."
-    ABOUT = (
-        "This view lists the tasks that sleep or wait. The task that is due first is at the top.",
-        "DUE IN is the time until the task is due. For a retry, that is when the next attempt starts. The "
-        "bar beside the countdown shows how much of the wait is left. If the start of the wait is not "
-        "known, the bar shrinks during the last two minutes.",
-        "CAUSE says why the task is sleeping, and WAITS FOR gives the details. For a retry, the row names "
-        "the attempt that failed.",
-        "{wake}  wakes a task that is delayed, is deferred, or waits for a retry. It does not work on a "
-        "task that sleeps because its own code called sleep.",
-        "{emit-event}  emits the event that a task waits for. If the event is never emitted, the task waits"
-        " until its timeout.",
-    )
-
-    def __init__(self, *, id: str) -> None:  # noqa: A002
-        super().__init__(id=id)
-        # Each retry is a new run, so follow the task.
-        self.table.subject_of = lambda sleeper: sleeper.task_id
-
-    def ended_wait(self, key: str | None) -> None:
-        """Move the cursor off the row whose wait the operator has just ended.
-
-        The row may soon show the run's next wait, which a repeated key press must not end by accident.
-        """
-        self.table.leave_row(key)
-
-    def describe_row(self, record: Sleeper, snapshot: Snapshot) -> str:
-        due = f"due {date_and_time(record.due_at)}" if record.due_at else "no deadline"
-        if attempt := record.activity.attempt:
-            due = f"{attempt_of(*attempt)} {due}"
-        task = label(record)
-        return f"{self.first_of(snapshot.totals().get(State.SLEEPING))}{task}  {due}"
-
-
-class ApprovalsView(ListView[Approval]):
-    """The view that lists open questions, and runs that wait for an event."""
-
-    TABLE = APPROVALS
-    ORDER = "soonest expiry first"
-    LIMIT = 500
-    STATE = State.SLEEPING
-    HAS_TASKS = True
-    NOUN = "wait"
-    ALL = "waiting runs"
-    WILL_APPEAR = "Tasks appear here while they wait for an answer or an event."
-    ABOUT = (
-        "This view first lists the questions that tasks ask, and then the runs that wait for an event. In "
-        "each group, the task that times out first is at the top.",
-        "EXPIRES IN is the time until the task stops waiting, and AGE is how long it has waited.",
-        "WAITS FOR shows the question, or the name of the event.",
-        "dura cannot tell which events are meant to come from people, so it lists all awaited events. To "
-        "narrow the list, press {filter} and type part of a name, such as 'approved:'.",
-        "enter  answers a question. For an event, it opens the waiting task.",
-        "{other-way}  opens the task that asks the question.",
-        "{emit-event}  emits the event that a run waits for. The payload is filled in from a template. If "
-        "there is no template, it is based on the latest event with a similar name.",
-        "To define a template, store it in the state namespace `templates`. Its key is the event's name, "
-        "or the beginning of that name up to a ':' or '/'.",
-    )
-
-    def counts(self, context: CellContext, shown: int) -> list[Cell]:
-        """Count the questions and the waits for events, since the tab counts only questions."""
-        snapshot = context.snapshot
-        asked, others = snapshot.waiting_questions, (snapshot.waiting or 0) - snapshot.waiting_questions
-        waits = f"{at_least(plural(others, 'wait'), snapshot.waiting_capped)} for an event"
-        return super().counts(context, shown) or [
-            cell(plural(asked, "open question"), "bold") if asked else (),
-            cell(waits, FAINT if asked else "bold") if others else (),
-        ]
-
-    def open(self) -> None:
-        """Open the answer dialog if the row has a question to answer, or else the task's page."""
-        if self._answers:
-            self.post_message(View.Act("answer"))
-        else:
-            super().open()
-
-    @property
-    def _answers(self) -> bool:
-        """Whether the row under the cursor has a question that the operator can answer with Enter."""
-        return self.table.record is not None and self.can_answer(self.table.record.question)
-
-    def toggle(self) -> bool:
-        """Open the page of the task that asks the selected question. Return False if the row has no question."""
-        row = self.table.record
-        asks = row is not None and row.question is not None
-        if asks:
-            super().open()
-        return asks
-
-    def hints(self) -> list[Hint]:
-        if not self._answers:
-            return super().hints()
-        return [("enter", "answer", "screen.open"), ("t", "task", "screen.other_way"), *super().hints()[1:]]
-
-    def describe_row(self, record: Approval, snapshot: Snapshot) -> str:
-        task = label(record)
-        if record.question is not None:
-            return f"{task}  {plain(heading(record.question, snapshot.taken_at))}"
-        end = "waits without a deadline"
-        if record.timeout_at is not None:
-            time = date_and_time(record.timeout_at)
-            end = f"at {time} the step times out and the task continues without an answer"
-        first = self.first_of(snapshot.waiting, capped=snapshot.waiting_capped)
-        return f"{first}{task}  event {record.event_name}  {end}"
-
-
 class EventsView(ListView[EventLine]):
     """The view that lists awaited events with the runs that wait for them, followed by emitted events."""
 
@@ -384,12 +191,12 @@ class EventsView(ListView[EventLine]):
     ALL = "awaited events"
     WILL_APPEAR = "Events appear here when they are emitted, or when a task waits for one."
     ABOUT = (
-        "This view first lists the events that runs are waiting for, with the next deadline at the top. "
+        "This view first lists the events that tasks are waiting for, with the next deadline at the top. "
         "Emitted events follow, the latest first. Each event can be emitted only once.",
-        "WAITERS / PAYLOAD shows the runs that wait for an event, or the payload of an emitted event. If "
-        "many runs wait, only the first ones are listed.",
+        "WAITERS / PAYLOAD shows the tasks that wait for an event, or the payload of an emitted event. If "
+        "many tasks wait, only the first ones are listed.",
         "TIMEOUT / AGE shows when the next wait times out, or how long ago the event was emitted.",
-        "enter  opens the task of a waiting run, or shows the payload of an emitted event.",
+        "enter  opens a waiting task, or shows the payload of an emitted event.",
     )
 
     def show_rows(self, context: CellContext) -> int:
@@ -423,103 +230,6 @@ class EventsView(ListView[EventLine]):
         if isinstance(record, Waiter):
             return f"{label(record)}  step {record.step_name}  event {record.event_name}"
         return f"event {_event_name(record)}"
-
-
-_MAX_LOST_RUNS: Final = 5
-"""Maximum number of lost runs that are listed per worker."""
-
-
-class WorkersView(ListView[WorkerRow | Lease | LostRun]):
-    """The view that lists workers. Below each worker are the runs that it holds or has lost."""
-
-    TABLE = WORKERS
-    ORDER = "dead workers with leases first"
-    WILL_APPEAR = "Workers appear here when they start, with the tasks that they run."
-    ABOUT = (
-        "This view lists the workers, with the runs that each is executing or has lost. It includes every "
-        "worker of a pool, even if idle, and any other worker that finished a run in the last hour. Workers"
-        " that died in the middle of a run come first.",
-        "PRESENCE says whether the worker is alive. 'gone' means that its process ended without a clean "
-        "stop. 'blocked' means that an async task is blocking its pool's event loop. If a worker has not "
-        "registered itself in the store, dura cannot always tell whether it is alive.",
-        "Other pools take over the runs of a worker that is gone, at the latest when the leases expire.",
-        "HOLDS counts the runs that are reserved for the worker (its leases), and DOING shows what the "
-        "worker is running now.",
-        "SINCE is the time since the worker last did something. If no activity is known, it is the time "
-        "since the worker's pool started or stopped.",
-        "On a wide screen, EXPIRES is the time until the worker's first lease expires, and PER MIN is how "
-        "many runs it ends per minute. DONE/H and FAILED/H count its completed and failed runs of the "
-        "last hour.",
-        "The last line shows the sizes of the store's file and its write-ahead log.",
-        "enter  opens the task of the run under the cursor.",
-    )
-
-    def panes(self) -> ComposeResult:
-        yield self.table
-        yield Line(id="file")
-
-    def _workers(self, snapshot: Snapshot) -> list[WorkerRow]:
-        found = (worker for worker in snapshot.workers if contains(worker.worker_id, self.text or ""))
-        return self.in_order(sorted(found, key=_urgency_key))
-
-    def show_rows(self, context: CellContext) -> int:
-        snapshot, workers = context.snapshot, self._workers(context.snapshot)
-        rows: list[Row[WorkerRow | Lease | LostRun]] = []
-        for worker in workers:
-            rows.append(Row(f"worker\0{worker.worker_id}", WORKERS.cells(worker, context), worker))
-            rows += [Row(f"run\0{run.run_id}", lease_cells(run, context), run) for run in worker.holding]
-            rows += [
-                Row(f"lost\0{run.run_id}", lost_cells(run, context), run)
-                for run in worker.lost[:_MAX_LOST_RUNS]
-            ]
-        self.table.show_rows(rows, context.now)
-        kind = " server  " if snapshot.file.server else " file  "
-        self.query_one("#file", Line).put(to_text(((kind, FAINT), *store_summary.file(snapshot))))
-        return len(workers)
-
-    def counts(self, context: CellContext, shown: int) -> list[Cell]:
-        workers = self._workers(context.snapshot)
-        found = Counter(presence_of(worker, pool_of(worker, context.snapshot)) for worker in workers)
-        leases = plural(sum(worker.leases for worker in workers), "lease")
-        return [
-            cell(plural(shown, "worker"), "bold"),
-            *(cell(f"{found[each]} {each}", style) for each, (_, style) in PRESENCES.items() if found[each]),
-            cell(at_least(leases, any(worker.leases_capped for worker in workers)), "blue"),
-            cell(f"{rate(sum(worker.per_minute for worker in workers))} runs per minute", FAINT),
-            cell("counting only the latest runs", "yellow") if any(each.sampled for each in workers) else (),
-        ]
-
-    def task_id(self) -> str | None:
-        record = self.table.record
-        if isinstance(record, WorkerRow) and record.stale:
-            return record.stale.task_id
-        if isinstance(record, WorkerRow):
-            runs: list[Lease | LostRun] = [*record.holding, *record.lost]
-            return runs[0].task_id if runs else None
-        return record.task_id if record else None
-
-    @property
-    def opens(self) -> bool:
-        return self.task_id() is not None
-
-    def describe_row(self, record: WorkerRow | Lease | LostRun, snapshot: Snapshot) -> str:
-        if isinstance(record, LostRun):
-            return f"{label(record)}  lost by {who_lost(record.loss)}"
-        if isinstance(record, Lease):
-            step = plain(in_progress(record.in_progress, snapshot.taken_at))
-            return f"{label(record)}{step and f'  in {step}'}"
-        if (run := record.stale) and run.stack:
-            return f"still in {run.name} {short_id(run.task_id)}, seen at {plain(where(run.stack))}"
-        pool = pool_of(record, snapshot)
-        gone = "  its process is gone" if presence_of(record, pool) == "gone" else ""
-        about = "" if pool is None else f"  pool of {pool_words(pool, snapshot.taken_at)}"
-        return f"worker {record.worker_id}{gone}{about}"
-
-
-def _urgency_key(worker: WorkerRow) -> tuple[int, str]:
-    """Return a sort key that puts dead workers with leases first, and the other dead workers last."""
-    gone = worker.presence == "gone"
-    return (0 if gone and worker.leases else 2 if gone else 1), worker.worker_id
 
 
 class SchedulesView(ListView[ScheduleRow]):

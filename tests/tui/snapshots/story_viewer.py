@@ -10,7 +10,7 @@ from support.stores.stores import dump, rows
 from tui.snapshots.story import APPROVAL, CHUNKS, RETRY, TIMEOUT, Story
 from tui.support.harness import caught_up, in_dialog, monitor, running, says, table, text, tick, until
 
-LEASES, SLEEPING, TASKS, STATE, QUEUES = "23460"
+LEASES, SLEEPING, TASKS, STATE, QUEUES = "34572"
 SLOW = 6
 """Seconds after which a pool has stored the name and the stack of a step."""
 

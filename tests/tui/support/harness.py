@@ -340,7 +340,7 @@ async def go_to(pilot: Screen, number: str, key: str) -> None:
 
 
 def runs_shown(pilot: Screen) -> tuple[str | None, ...]:
-    return tuple(getattr(record, "run_id", None) for record in table(pilot).records.values())
+    return tuple(getattr(row.record, "run_id", None) for row in table(pilot).rows.values())
 
 
 def header(pilot: Screen) -> str:
@@ -349,8 +349,8 @@ def header(pilot: Screen) -> str:
 
 
 def rows_shown(pilot: Screen) -> int:
-    """How many rows the view's table holds."""
-    return view(pilot).query_one(LiveTable).row_count
+    """How many records the view's table holds."""
+    return len(view(pilot).query_one(LiveTable).records)
 
 
 async def tick(pilot: Screen, clock: ManualClock, seconds: float) -> None:

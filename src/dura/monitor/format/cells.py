@@ -23,6 +23,7 @@ EMPTY: Final[Cell] = ()
 FAINT: Final = "bright_black"
 ALARM: Final = "bold red"
 TITLE: Final = "bold bright_white"
+NO_VALUE: Final[Cell] = (("·", FAINT),)
 
 RETRYING: Final = "retrying"
 NEEDS_YOU: Final = "needs you"
@@ -83,6 +84,12 @@ class Name(str):
     __slots__ = ()
 
 
+class Sign(str):
+    """Marks the first piece of a cell as a glyph or a branch of a tree, which stays whole if the cell is cut."""
+
+    __slots__ = ()
+
+
 def cell(text: str, style: str = "") -> Cell:
     return ((text, style),)
 
@@ -104,7 +111,7 @@ def state(name: str) -> Cell:
 
 def sign(name: str) -> Cell:
     """Show a stored state, or a result of `shown_state`, by its glyph and a space, to stand before a name."""
-    return cell(f"{GLYPHS.get(name, '·')} ", STYLES.get(name, ""))
+    return cell(Sign(f"{GLYPHS.get(name, '·')} "), STYLES.get(name, ""))
 
 
 def shown_state(task: TaskRow | Sleeper) -> str:

@@ -17,7 +17,7 @@ from typing import Final
 from rich.cells import cell_len, set_cell_size
 
 from dura.base.text.display import common_prefix
-from dura.monitor.format.cells import FAINT, Cell, Name, plain
+from dura.monitor.format.cells import FAINT, Cell, Name, Sign, plain
 from dura.monitor.format.table import Column
 
 _MODULES: Final = re.compile(r"(?!\w+\.\w{1,4}( |$))([^\W\d]\w*\.)+(?=[^\W\d]\w*(:[^\W\d]+)?( |$))")
@@ -251,6 +251,9 @@ def cut_cell(pieces: Cell, column: Column, width: int, names: frozenset[str], ot
         names: The result of `names_in` for all loaded rows.
         others: The column's cells in the visible rows. Only a `named` column needs them.
     """
+    if _has_sign(pieces):
+        unsigned = [other[1:] if _has_sign(other) else other for other in others]
+        return (pieces[0], *cut_cell(pieces[1:], column, width - cell_len(pieces[0][0]), names, unsigned))
     if column.named and names:
         alike = frozenset((pieces, *(other for other in others if other[:1] == pieces[:1])))
         return _cut_namesakes(alike, column, width, names)[pieces]
@@ -263,10 +266,15 @@ def cut_cell(pieces: Cell, column: Column, width: int, names: frozenset[str], ot
 
 def names_in(pieces: Cell, column: Column) -> list[str]:
     """Return the pieces of a cell that `cut_cell` cuts as names."""
+    pieces = pieces[1:] if _has_sign(pieces) else pieces
     if column.named:
         return [text for text, _ in pieces[:1]]
     last = len(pieces) - 1 if column.middle else None
     return [text for place, (text, _) in enumerate(pieces) if type(text) is Name or place == last]
+
+
+def _has_sign(pieces: Cell) -> bool:
+    return len(pieces) > 1 and type(pieces[0][0]) is Sign
 
 
 @lru_cache(256)

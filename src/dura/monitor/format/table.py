@@ -74,14 +74,14 @@ class CellContext:
         return frozenset(row.worker_id for row in self.snapshot.workers if row.presence == "gone")
 
     @cached_property
-    def hung_tasks(self) -> frozenset[str]:
-        """The ids of the tasks that hang in a step whose usual duration is known."""
-        hung = (
-            each
+    def hung_tasks(self) -> dict[str, float]:
+        """The seconds that a step usually takes, by the id of each task that hangs in such a step."""
+        return {
+            task_id: each.end.usual_seconds
             for each in self.snapshot.holdups
             if each.end.cause is Cause.HUNG and each.end.usual_seconds is not None
-        )
-        return frozenset(task_id for each in hung for task_id in each.task_ids)
+            for task_id in each.task_ids
+        }
 
     @cached_property
     def tasks(self) -> dict[str, TaskRow]:

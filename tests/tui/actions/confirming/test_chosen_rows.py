@@ -15,7 +15,7 @@ from tui.support.office import WAIT, Office, confirm, has_dialog, refresh
 
 pytestmark = [pytest.mark.search, pytest.mark.server_screen]
 
-APPROVALS, SLEEPING, TASKS, EVENTS = "8345"
+SLEEPING, TASKS, EVENTS = "458"
 TASK = re.compile(r"n\d{3}")
 
 
@@ -24,7 +24,7 @@ async def test_the_monitor_acts_only_on_what_the_chosen_rows_showed(path, engine
     dice, office = Random(seed), Office(engine)
     office.spawn("expense", "post", "hire")
     async with running(path, clock, size=(110, 44)) as pilot:
-        for view in (APPROVALS, APPROVALS, *dice.choices([APPROVALS, SLEEPING, TASKS, EVENTS], k=2)):
+        for view in (SLEEPING, SLEEPING, *dice.choices([SLEEPING, TASKS, EVENTS], k=2)):
             office.spawn(*dice.choices(["expense", "expense", "post", "hire"], k=2))
             await Round(pilot, office, dice).play(view)
 

@@ -6,25 +6,24 @@ failed or lost a run in the last hour.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from datetime import datetime
 from typing import Final
 
 from dura.base.clock import add_seconds
 from dura.base.states import State
-from dura.base.text.display import number, plural, printable
+from dura.base.text.display import number, printable
 from dura.db.concurrency.pool_ids import pool_number
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
 from dura.monitor.format import cells
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, Name, cell
-from dura.monitor.format.format_values import ago, successor
+from dura.monitor.format.format_values import ago
 from dura.monitor.format.table import CellContext, Column, Table, count, latest_first, per_minute
 from dura.monitor.format.task_labels import task_name
 from dura.monitor.lists.store.pools import pools, presences, renewing_workers, stack_in
 from dura.monitor.lists.store.throughput import ended_by
 from dura.monitor.lists.tasks.leases_and_sleepers import MAX_LEASES, all_leases, lost_runs
 from dura.monitor.lists.tasks.progress import in_progress
-from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
+from dura.records import PoolRow, Snapshot, Want, WorkerRow
 from dura.records.monitor.pools import StaleRun, living
 from dura.store.queries.decode_rows import grouped, json_of, moment_of
 from dura.store.statistics.backlog_queries import latest_failures, latest_tasks
@@ -163,19 +162,6 @@ def presence_of(worker: WorkerRow, pool: PoolRow | None) -> str:
     return "stopped" if has_stopped else worker.presence
 
 
-def pool_words(pool: PoolRow, now: datetime) -> str:
-    """Describe a pool, for example `4 workers for 12 task names in all queues, dura 3.0.0, started 3h ago`."""
-    slots = f" and {plural(pool.concurrency, 'async slot')}" if pool.concurrency else ""
-    queues = "all queues" if pool.queues is None else ", ".join(pool.queues)
-    when = (
-        f"stopped {ago(pool.stopped_at, now)}" if pool.stopped_at else f"started {ago(pool.started_at, now)}"
-    )
-    return printable(
-        f"{plural(len(pool.worker_ids), 'worker')}{slots} for {plural(len(pool.task_names), 'task name')} "
-        f"in {queues}, dura {pool.version}, {when} ago"
-    )
-
-
 def _worker(worker: WorkerRow, context: CellContext) -> Cell:
     return cell(Name(context.worker(worker.worker_id)), "bold")
 
@@ -258,24 +244,3 @@ def without_ended(snapshot: Snapshot) -> Table[WorkerRow]:
         return WORKERS
     title = f"{WORKERS.title}, not showing {number(ended)} that {'has' if ended == 1 else 'have'} ended"
     return replace(WORKERS, title=title, records=lambda _: shown)
-
-
-def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
-    """Return the row for a run that a worker holds, to be shown below that worker in the `WORKERS` table."""
-    shown: dict[str, Cell] = {
-        "WORKER": (("  ● ", "blue"), (Name(task_name(lease)), ""), (f" {context.id(lease.task_id)}", FAINT)),
-        "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
-        "SINCE": cells.held_for(lease, context.now),
-        "DOING": in_progress(lease.in_progress, context.now),
-    }
-    return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)
-
-
-def lost_cells(run: LostRun, context: CellContext) -> tuple[Cell, ...]:
-    """Return the row for a run that a worker has lost, to be shown below that worker in the `WORKERS` table."""
-    then = f" → {printable(successor(run.loss))}" if run.loss.taken_over_by else ""
-    shown: dict[str, Cell] = {
-        "WORKER": (("  ✗ ", "yellow"), (Name(task_name(run)), ""), (then, FAINT)),
-        "SINCE": cell(ago(run.loss.at, context.now)),
-    }
-    return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)

@@ -14,7 +14,7 @@ from dura.base.text.display import folded, number, plural, printable, short_id
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
 from dura.monitor.filter_sql import LATEST_FAILURE, WAKE
-from dura.monitor.format.cells import EMPTY, FAINT, Cell, Name, cell
+from dura.monitor.format.cells import EMPTY, FAINT, STYLES, Cell, Name, cell, shown_state
 from dura.monitor.format.format_values import attempt_of, cut_after, one_line, what_remains
 from dura.monitor.format.task_labels import Labels, task_name
 from dura.monitor.lists.store.pools import allowed_attempts
@@ -106,7 +106,7 @@ class Awaited(Enum):
     WORKER = "", "", "a worker"
     FUNCTION = "", "lease: {} left", "its end"
     EVENT = "◆ event", "event: {} left", "an event"
-    ANSWER = "◆ answer", "timeout in {}", "an answer"
+    ANSWER = "? needs you", "timeout in {}", "an answer"
     MESSAGE = "◆ message", "timeout in {}", "a message"
     TASK = "◆ task", "timeout in {}", "another task"
     FAMILY = "◆ family", "", "its family"
@@ -119,8 +119,8 @@ class Awaited(Enum):
     START = "◷ delay", "starts in {}", "its start time"
     POLL = "◐ sleep", "polls in {}", "its next poll"
     TIMER = "◐ sleep", "wakes in {}", "the end of its sleep"
-    HANDLER = "? deferred", "", "a worker for it"
-    CODE = "? deferred", "", "corrected code"
+    HANDLER = "■ blocked", "", "a worker for it"
+    CODE = "■ blocked", "", "corrected code"
 
     def __init__(self, cause: str, countdown: str, untimed: str) -> None:
         self.cause, self.countdown, self.untimed = cause, countdown, untimed
@@ -418,9 +418,8 @@ def shown_cause(row: TaskRow | Sleeper) -> str | None:
 
 
 def cause_cell(row: TaskRow | Sleeper) -> Cell:
-    """Show why a run is sleeping as a glyph and a word, for example `◆ answer`."""
-    kind = awaited_by(row)
-    return cell(kind.cause, "yellow" if kind in (Awaited.HANDLER, Awaited.CODE) else "magenta")
+    """Show why a run is sleeping as a glyph and a word, for example `◆ event`."""
+    return cell(awaited_by(row).cause, STYLES[shown_state(row)])
 
 
 def waits_for(row: TaskRow | Sleeper) -> Cell:

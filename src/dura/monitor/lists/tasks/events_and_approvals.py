@@ -175,10 +175,18 @@ def approvals(
 ) -> tuple[Approval, ...]:
     """Return open questions, then runs that sleep on an event; the soonest timeout first, those without one last.
 
-    The text of the question, or the name of the event, contains `part`.
+    The text of the question, or the name of the event, contains `part`. If `where` has `part` as its free
+    text, a wait is also listed if that text matches its task.
     """
-    asked, (waiting, _) = open_questions(tx, part), _waiting_runs(tx, part)
-    return _approvals(tx, [*_by_timeout(asked), *_by_timeout(waiting)], limit, where, labels)
+
+    def found(part: str | None, where: Sequence[Condition]) -> tuple[Approval, ...]:
+        asked, (waiting, _) = open_questions(tx, part), _waiting_runs(tx, part)
+        return _approvals(tx, [*_by_timeout(asked), *_by_timeout(waiting)], limit, where, labels)
+
+    on_tasks = [each for each in where if each != Condition(field="text", values=(part or "",))]
+    by_task = found(None, where) if len(on_tasks) < len(where) else ()
+    both = {(each.run_id, each.event_name): each for each in (*found(part, on_tasks), *by_task)}
+    return tuple(both.values())[:limit]
 
 
 def questions(tx: ReadTransaction, limit: int, labels: Labels) -> tuple[Approval, ...]:
@@ -402,7 +410,7 @@ def _waiters_or_payload(line: EventLine, context: CellContext) -> Cell:
     if line.waiter_count == 1 and line.waiters:
         return _waiter(line.waiters[0], context)
     more = "+" if line.capped else ""
-    return cell(f"{plural(line.waiter_count, 'run')}{more} wait")
+    return cell(f"{plural(line.waiter_count, 'task')}{more} wait")
 
 
 def _timeout_or_age(line: EventLine, context: CellContext) -> Cell:

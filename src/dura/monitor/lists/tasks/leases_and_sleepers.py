@@ -4,11 +4,10 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
 from typing import Any, Final
 
 from dura.base.clock import FOREVER, add_seconds, to_text
-from dura.base.states import SleepCause, State
+from dura.base.states import SleepCause
 from dura.base.text.display import printable
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
@@ -332,7 +331,6 @@ def loss_of(row: Row) -> Loss | None:
 
 _RUNS_AGAIN: Final = cell("runs again", FAINT)
 _NO_CRASHES: Final = cell("0", FAINT)
-_COUNTDOWN_WITH_BAR_CELLS: Final = len("23h 59m ━━━━")
 
 
 def _expires_in(lease: Lease, context: CellContext) -> Cell:
@@ -347,10 +345,10 @@ def _at_expiry(lease: Lease, _: CellContext) -> Cell:
     return cell("fails", "bold red") if lease.fails_at_expiry else _RUNS_AGAIN
 
 
-def _finished_steps(lease: Lease, context: CellContext, *, is_narrow: bool = False) -> Cell:
+def _finished_steps(lease: Lease, context: CellContext) -> Cell:
     if (task := context.tasks.get(lease.task_id)) is None:
         return cell(percent(lease.progress), "cyan") if lease.progress is not None else EMPTY
-    meter = cell(cells.plain(steps_meter(task, 0)).lstrip()) if is_narrow else steps_meter(task)
+    meter = steps_meter(task)
     return EMPTY if cells.plain(meter) == NOTHING else meter
 
 
@@ -386,16 +384,7 @@ LEASES: Final[Table[Lease]] = Table(
     key=lambda row: row.run_id,
     empty="No leases: no task is running.",
     columns=(
-        Column(
-            "EXPIRES IN",
-            _COUNTDOWN_WITH_BAR_CELLS,
-            _expires_in,
-            reserved=_COUNTDOWN_WITH_BAR_CELLS,
-            deadline="expires_at",
-            bar_style="green",
-            sort="due",
-            sort_key="expires_at",
-        ),
+        Column("EXPIRES IN", 12, _expires_in),
         Column("AT EXPIRY", 10, _at_expiry, min_width=50, usual=_RUNS_AGAIN),
         task_label(),
         Column("STEPS", MAX_METER_CELLS, _finished_steps, min_width=78, usual=EMPTY),
@@ -436,9 +425,6 @@ LEASES: Final[Table[Lease]] = Table(
     ),
 )
 
-LEASES_ON_NARROW_SCREEN: Final = LEASES.changed("STEPS", cell=partial(_finished_steps, is_narrow=True))
-"""The lease table without the progress bar, which would take space from the task's name."""
-
 
 def _waits_for(sleeper: Sleeper, context: CellContext) -> Cell:
     if sleeper.stray:
@@ -466,10 +452,6 @@ SLEEPING: Final[Table[Sleeper]] = Table(
             "DUE IN",
             12,
             lambda row, context: cells.due_countdown(row.due_at, context.now),
-            reserved=_COUNTDOWN_WITH_BAR_CELLS,
-            deadline="due_at",
-            since=lambda row: row.activity.asleep_since,
-            bar_style=cells.STYLES[State.SLEEPING],
             sort="due",
             sort_key="due_at",
         ),

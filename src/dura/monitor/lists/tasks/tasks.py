@@ -257,8 +257,8 @@ def ambiguous_id(part: str, found: Sequence[TaskRow]) -> str:
     widest = max(len(printable(task.name)) for task in shown)
     lines = [f"{part!r} is in the ids of {count} tasks; type more characters of the id you mean:"]
     for task in shown:
-        padded = printable(task.name).ljust(widest)
-        lines.append(f"{task.task_id}  {task.state:<9}  {padded}  {task.idempotency_key or ''}".rstrip())
+        padded, state = printable(task.name).ljust(widest), cells.state_word(cells.shown_state(task))
+        lines.append(f"{task.task_id}  {state:<9}  {padded}  {task.idempotency_key or ''}".rstrip())
     return "\n".join(map(printable, lines))
 
 
@@ -341,14 +341,6 @@ def state_cell(task: TaskRow) -> Cell:
     )
 
 
-def _state(task: TaskRow, context: CellContext) -> Cell:
-    """The cell for a task's state.
-
-    In a pipe, a retrying task is shown as `sleeping`, so that scripts find it.
-    """
-    return cells.state(task.state) if context.full_ids and task.state == State.SLEEPING else state_cell(task)
-
-
 def _latest_failure(task: TaskRow, _: CellContext) -> Cell:
     if task.error is None and task.next_retry is not None:
         return (("none; waits for ", FAINT), *retry_wait(task.next_retry))
@@ -368,7 +360,7 @@ TASKS: Final[Table[TaskRow]] = Table(
     key=lambda row: row.task_id,
     empty="No task matches.",
     columns=(
-        Column("STATE", 11, _state, reserved=11, sort="state"),
+        Column("STATE", 11, lambda row, _: state_cell(row), reserved=11, sort="state"),
         task_label(middle=True, sort_key=""),
         task_id(min_width=96),
         name("QUEUE", "queue", 14, min_width=130, sort="queue"),
@@ -416,6 +408,7 @@ def tasks_with(*, is_wide: bool = False, is_narrow: bool = False) -> Table[TaskR
     bar_cells = _SHORT_BAR_CELLS if is_narrow else _BAR_CELLS
     return (
         replace(TASKS, columns=TASKS.without("LATEST FAILURE"), empty="No tasks yet.")
+        .changed("RUNS", label="ATTEMPT")
         .changed("STEPS", width=MAX_METER_CELLS, cell=lambda row, _: steps_meter(row, bar_cells))
         .changed("NEXT", label="NOW", width=0, cell=now, reserved=36, keeps_end=True)
     )
