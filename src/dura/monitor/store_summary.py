@@ -9,7 +9,7 @@ from dura.base.states import State
 from dura.base.text.display import number, plural, printable, size
 from dura.base.text.display_zone import date_and_time
 from dura.db.tables.task_counters import REPLACED
-from dura.monitor.format.cells import FAINT, STYLES, Cell, cell, waited
+from dura.monitor.format.cells import FAINT, STYLES, Cell, cell, state_word, waited
 from dura.monitor.format.format_values import at_least, compact, who_paused
 from dura.monitor.lists.store.queues import shown_totals
 from dura.parsing.durations import duration
@@ -90,9 +90,12 @@ def replication(server: StoreServer) -> Cell:
 
 
 def _totals(snapshot: Snapshot) -> Cell:
-    totals = shown_totals(snapshot)
+    totals, is_capped = shown_totals(snapshot), not snapshot.counts_exact
     pieces = [
-        (f"{at_least(number(totals[state]), not snapshot.counts_exact)} {state}  ", STYLES.get(state, FAINT))
+        (
+            f"{at_least(number(totals[state]), is_capped)} {state_word(state)}  ",
+            STYLES.get(state, FAINT),
+        )
         for state in (*State, REPLACED)
         if totals.get(state)
     ]

@@ -12,11 +12,6 @@ from rich.cells import cell_len
 from dura.monitor.format.cells import Cell, plain
 from dura.monitor.format.table import Column, widen
 
-BEFORE_BAR: Final = len("23h 59m ")
-MIN_BAR_CELLS: Final = 4
-WHOLE_BAR: Final = 10
-"""The cells of a countdown, and of the shortest and the longest bar after it."""
-
 _USUAL_WIDTH: Final = 80
 """A column that asks for a wider table than this, or that gives way, is shown only if it cuts no name."""
 
@@ -53,7 +48,7 @@ class ColumnNeeds:
             if self._is_pointless(index):
                 continue
             need = column.reserved if _is_drawn(column) else self._longest[index]
-            self._needs[index] = max(need, BEFORE_BAR + MIN_BAR_CELLS if column.deadline else 1)
+            self._needs[index] = max(need, 1)
         return self._needs != before
 
     def _is_pointless(self, index: int) -> bool:
@@ -114,11 +109,9 @@ class ColumnNeeds:
         }
 
     def _roomy(self, needs: Mapping[int, int]) -> dict[int, int]:
-        """Return the widths with whole bars, and with room for a sort arrow and for texts that may come."""
+        """Return the widths with room for a sort arrow and for texts that may come."""
         return {
-            index: max(
-                need, len(column.label) + 1, BEFORE_BAR + WHOLE_BAR if column.deadline else column.reserved
-            )
+            index: max(need, len(column.label) + 1, column.reserved)
             for index, need in needs.items()
             for column in (self._columns[index],)
         }

@@ -92,7 +92,7 @@ def _change_queue(args: Namespace, action: type[Request]) -> Exit:
         names = sorted({row.queue for row in snapshot.counts})
         note(f"note: this queue has no tasks. Queues with tasks: {', '.join(names) or 'none'}")
     pending, running = tasks[State.PENDING], tasks[State.RUNNING]
-    more = f"{plural(pending, 'task')} pending, {number(running)} running"
+    more = f"{plural(pending, 'task')} ready, {number(running)} running"
     if paused is not None and not outcome.done:
         more = who_paused(paused, snapshot.taken_at)
     facts = document(queue=args.queue, changed=outcome.done, paused=paused, pending=pending, running=running)

@@ -7,7 +7,6 @@ never by colour alone.
 
 from collections.abc import Sequence
 from datetime import datetime
-from math import ceil
 from typing import Final
 
 from dura.base.reserved_names import WaitKind
@@ -71,7 +70,6 @@ PRESENCE: Final = {
 """The label and style that show whether a worker's process is alive."""
 
 _BARS: Final = " ▁▂▃▄▅▆▇█"
-_DRAIN_SECONDS: Final = 120
 _MAX_URGENT_SECONDS: Final = 30
 
 
@@ -182,21 +180,6 @@ def progress_bar(done: int, total: int, width: int, style: str, *, thin: bool = 
     filled = bar(done, total, width).count("█")
     full, empty = ("━", "─") if thin else ("█", "░")
     return ((full * filled, style), (empty * (width - filled), FAINT))
-
-
-def draining_bar(
-    deadline: datetime | None, now: datetime, width: int, style: str, since: datetime | None = None
-) -> Cell:
-    """Return a bar that shrinks as time passes from `since` to `deadline`, and is empty after the deadline.
-
-    Without `since`, the bar stays full until the last two minutes, and shrinks during those.
-    """
-    if deadline is None or deadline <= now:
-        return EMPTY
-    left = (deadline - now).total_seconds()
-    span = (deadline - since).total_seconds() if since else _DRAIN_SECONDS
-    whole, half = divmod(ceil(2 * width * (left / max(span, left))), 2)
-    return (("━" * whole + "╸" * half, style), ("·" * (width - whole - half), FAINT))
 
 
 def progress(task: TaskRow, width: int = 6, *, thin: bool = False) -> Cell:

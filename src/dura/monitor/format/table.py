@@ -155,15 +155,6 @@ class Column:
 
     Such a column shares a scarce width with the others until it has its `reserved` width, or else its longest text.
     """
-    deadline: str = ""
-    """The name of the record field to which the column counts down. The monitor draws a bar in the spare space."""
-    since: Callable[[Any], datetime | None] = lambda _: None
-    """Returns when a record's countdown began, which is when its bar was full.
-
-    None means two minutes before the end.
-    """
-    bar_style: str = ""
-    """The style of the countdown bar, used while the countdown text has no style of its own."""
     sort: str = ""
     """The name that selects this column as the sort order, or an empty string if it has none."""
     sort_key: str | Callable[[Any], Any] = ""

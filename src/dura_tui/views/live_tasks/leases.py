@@ -169,9 +169,9 @@ def _processes(snapshot: Snapshot, leases: list[Lease]) -> list[Process]:
 
     for lease in leases:
         process_of(lease.worker_id).leases.append(lease)
-    # Several pools may share a worker's id. A living one comes last, and so wins.
-    pools = sorted(snapshot.pools[::-1], key=lambda pool: pool.presence == "alive")
-    pool_of = {worker_id: pool for pool in pools for worker_id in pool.worker_ids}
+    # Several pools may share a worker's id. A living one wins, and then the newest, which is the first.
+    pools = sorted(snapshot.pools, key=lambda pool: pool.presence != "alive")
+    pool_of = {worker_id: pool for pool in reversed(pools) for worker_id in pool.worker_ids}
     for worker in snapshot.workers:
         process = process_of(worker.worker_id)
         process.workers.append(worker)

@@ -205,7 +205,10 @@ async def test_each_queue_shows_the_backlog_and_the_rate_of_its_names_over_the_l
     record(
         engine,
         "send",
-        [period(engine, 7200, completed=999), period(engine, 600, completed=30, failed=2, failed_attempts=5, owed=40)],
+        [
+            period(engine, 7200, completed=999),
+            period(engine, 600, completed=30, failed=2, failed_attempts=5, owed=40),
+        ],
     )
     record(engine, "bounce", [period(engine, 600, seconds=120, cancelled=10, owed=7)])
     record(engine, "sync", [period(engine, 300, completed=9)])

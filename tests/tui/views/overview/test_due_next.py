@@ -132,7 +132,11 @@ async def test_running_has_the_progress_and_due_next_has_the_nearest_time_first(
         await tick(pilot, clock, 130)
         await pilot.press("r")
         # A task that only waits for a worker does not hide what comes next.
-        assert [each.name for each in view(pilot).due_table.records.values()] == ["remind", "charge_order", "sync_crm"]
+        assert [each.name for each in view(pilot).due_table.records.values()] == [
+            "remind",
+            "charge_order",
+            "sync_crm",
+        ]
 
 
 async def test_an_idle_store_shows_what_is_due_until_a_task_runs_and_that_a_pause_stops_it(

@@ -7,8 +7,8 @@ import pytest
 
 from dura import DurableEngine
 from dura.monitor import Monitor
-from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
 from dura_tui.actions.advice_keys import with_keys
 from dura_tui.settings.config import Settings
