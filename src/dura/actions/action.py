@@ -30,9 +30,6 @@ With "if named", a command checks the token only if the user gave one as `RUN@TO
 to the token that the lookup found.
 """
 
-type Ways = dict[str, dict[str, Any]]
-"""The ways in which an action can be done, the usual one first: for each description, the request's fields."""
-
 type By = str | BulkAction
 """The actor for the audit: a person's name, or the bulk action that a request belongs to."""
 
@@ -141,6 +138,19 @@ class Outcome:
     def done(self) -> bool:
         """Whether the action was carried out."""
         return self.status is Status.DONE
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """One of the alternatives in a dialog, and what follows from it."""
+
+    label: str
+    value: Any
+    """The answer that the choice stands for. For a way to do an action, the fields of its request."""
+    consequence: str = ""
+    """What will happen, in a few words."""
+    is_risky: bool = False
+    """Whether the choice repeats or destroys something."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,12 +318,12 @@ class Request(ABC):
         return ""
 
     @classmethod
-    def ways(cls, plans: Sequence[Plan], *, is_refused: bool) -> Ways:  # noqa: ARG003
-        """Return the ways among which the operator may choose, given the plans of the usual way.
+    def ways(cls, plans: Sequence[Plan], *, is_refused: bool) -> list[Choice]:  # noqa: ARG003
+        """Return the ways to do the action, the usual one first, given the plans of the usual way.
 
         `is_refused` says that the usual way is refused for some targets, which therefore have no plan.
         """
-        return {}
+        return []
 
     @property
     def has_preview(self) -> bool:

@@ -8,11 +8,11 @@ from datetime import datetime
 from dura.actions.action import (
     Action,
     By,
+    Choice,
     Option,
     Outcome,
     Target,
     Usage,
-    Ways,
     declare,
 )
 from dura.actions.task_request import PlannedRequest, with_plan
@@ -90,18 +90,25 @@ class Cancel(PlannedRequest):
         return "The task runs until its next step, but stores no more results."
 
     @classmethod
-    def ways(cls, plans: Sequence[Plan], *, is_refused: bool) -> Ways:  # noqa: ARG003
+    def ways(cls, plans: Sequence[Plan], *, is_refused: bool) -> list[Choice]:  # noqa: ARG003
         """Offer to skip the undo steps and to spare the children, where there are any."""
         tasks = [each for plan in plans for each in (plan.task, *plan.changed)]
-        has_children = len(tasks) > len(plans)
-        ways: Ways = {"cancel": {}}
+        ways = [Choice("Cancel", {}, "ends the children too")]
         if any(each.fate in (Fate.UNDOES, Fate.GOES_ON_UNDOING) for each in tasks):
-            ways = {"run the undo steps, then cancel": {}, "cancel now, without undo steps": {"undo": False}}
-        if has_children:
-            ways |= {
-                f"{way}; let the children continue": {**fields, "children": False}
-                for way, fields in ways.items()
-            }
+            ways = [
+                Choice("Undo, then cancel", {}, "runs the undo steps first"),
+                Choice("Cancel now", {"undo": False}, "skips the undo steps", is_risky=True),
+            ]
+        if len(tasks) > len(plans):
+            ways += [
+                Choice(
+                    f"{way.label}, but not the children",
+                    {**way.value, "children": False},
+                    "no undo; the children go on" if way.is_risky else "the children go on",
+                    way.is_risky,
+                )
+                for way in ways
+            ]
         return ways
 
     def suits(self, task: TaskRow) -> bool:

@@ -10,11 +10,11 @@ from typing import Literal
 from dura.actions.action import (
     Action,
     By,
+    Choice,
     Option,
     Outcome,
     Target,
     Usage,
-    Ways,
     declare,
 )
 from dura.actions.task_request import PlannedRequest, with_plan
@@ -163,27 +163,31 @@ class Requeue(PlannedRequest):
         return target.state != State.CANCELLED
 
     @classmethod
-    def ways(cls, plans: Sequence[Plan], *, is_refused: bool) -> Ways:
+    def ways(cls, plans: Sequence[Plan], *, is_refused: bool) -> list[Choice]:
         """Offer other children, each finished step, and scratch. A task that has begun to undo can keep no step."""
         if plans and all(plan.task.state == State.SLEEPING for plan in plans):
-            return {}  # A task that pauses before a retry takes no options.
+            return []  # A task that pauses before a retry takes no options.
         intact = [plan for plan in plans if plan.task.fate is Fate.RESUMES]
-        ways: Ways = {"continue running the undo steps": {}}
+        ways = [Choice("Continue undoing", {}, "runs the remaining undo steps")]
         if intact or not plans:
-            ways = {"resume, and keep every finished step": {}}
+            ways = [Choice("Resume", {}, "keeps every finished step")]
             family = [each for plan in intact for each in plan.family]
             if any(each.fate is Fate.STAYS_ENDED for each in family):
-                ways["resume with all failed children whose results it needs"] = {"children": "all"}
+                ways.append(Choice("Resume with children", {"children": "all"}, "requeues all that it needs"))
             # A child that cannot come back is one of the reasons for a refusal.
             if is_refused or any(plan.changed for plan in intact):
-                ways["resume without its children"] = {"children": "none"}
+                ways.append(
+                    Choice("Resume without children", {"children": "none"}, "leaves them as they are")
+                )
             steps = Counter(step for plan in intact for step in (*plan.task.kept, *plan.task.kept_failures))
             for step, count in steps.items():
                 some = f" (only {number(count)} of {number(len(plans))})" if count < len(plans) else ""
-                ways[f"rerun from step {step}{some}"] = {"from_step": step}
-            ways["start from scratch, and discard every finished step"] = {"keep_checkpoints": False}
+                label = f"Rerun from {step}{some}"
+                ways.append(Choice(label, {"from_step": step}, "repeats it and later steps", is_risky=True))
+            scratch = {"keep_checkpoints": False}
+            ways.append(Choice("Start from scratch", scratch, "repeats every step", is_risky=True))
         if any(plan.task.fate is Fate.GOES_ON_UNDOING and plan.task.state == State.FAILED for plan in plans):
-            ways["resume with the finished steps, and undo nothing"] = {"undo": False}
+            ways.append(Choice("Resume without undo", {"undo": False}, "keeps every finished step"))
         return ways
 
     def suits(self, task: TaskRow) -> bool:

@@ -75,7 +75,7 @@ class ReadingDialog(Dialog[None]):
             hint = self.fit_text(f"{found} {printable(self._part)}")
         put(self._hint, Text(hint))
         keys = ["n next · N previous" if count else "", "/ search", "y copy" if self._source else ""]
-        self.show_keys(" · ".join([*keys, "↓ ↑ scroll", "esc back"]))
+        self.show_keys(" · ".join([*keys, "↑↓ scroll", "esc back"]))
 
     def action_search(self) -> None:
         self._line.edit(self._part)

@@ -66,6 +66,10 @@ class Entry(Input):
 _VALUE: Final = re.compile(r'\s*(?:"(?:[^"\\]|\\.)*": )?("(?:[^"\\]|\\.)*"|<[\w ]+>|[\w.+-]+),?')
 """Matches a line of JSON whose value is a scalar or a placeholder. Group 1 is the value."""
 
+_TOKEN: Final = re.compile(
+    r'"(?:[^"\\]|\\.)*+(?:(?P<name>")(?=:)|"?)|(?P<literal>true|false|null|-?\d[\d.eE+-]*)'
+)
+
 
 class JsonEditor(TextArea):
     """A text area for editing a JSON value. Tab moves the focus to the next widget."""
@@ -81,6 +85,14 @@ class JsonEditor(TextArea):
         super().__init__(
             id=id, compact=True, highlight_cursor_line=False, soft_wrap=True, tab_behavior="focus",
         )  # fmt: skip
+
+    def get_line(self, line_index: int) -> Text:
+        """Colour the names of an object's members, and the values that are not strings."""
+        line = super().get_line(line_index)
+        for token in _TOKEN.finditer(line.plain):
+            if token["name"] or token["literal"]:
+                line.stylize("blue" if token["name"] else "cyan", *token.span())
+        return line
 
     def put(self, text: str) -> None:
         """Load the text, and select its first placeholder or else its first value, so that typing replaces it."""

@@ -1,37 +1,42 @@
-"""The dialogs that answer a question of `ctx.ask`, and the question whether to resume or undo."""
+"""The dialogs in which a person decides: a question of `ctx.ask`, a step in doubt, and whether to resume or undo.
+
+Each shows the question, the evidence, and the choices with their consequences. It opens with nothing chosen.
+"""
 
 import json
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, ClassVar, Final, cast
+from typing import Any, Final
 
 from rich.cells import cell_len
-from rich.segment import Segment
-from rich.style import Style
-from textual.binding import Binding, BindingType
+from rich.text import Text
+from textual import on
 from textual.containers import VerticalScroll
-from textual.events import Key
-from textual.strip import Strip
 from textual.widget import Widget
+from textual.widgets import OptionList
 
+from dura.actions.action import Action, Choice
 from dura.actions.event_actions import Answer
 from dura.base.reserved_names import UNDO_QUESTION
-from dura.base.text.display import printable, prose_lines
-from dura.monitor.format.cells import FAINT, Cell, cell, plain
-from dura.monitor.format.format_values import details, json_lines
+from dura.base.text.display import plural, printable, prose_lines
+from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell
+from dura.monitor.format.clipping import clip, clip_middle
+from dura.monitor.format.format_values import at, details, json_lines
 from dura.monitor.format.print_tables import lines, to_text
 from dura.monitor.lists.tasks.events_and_approvals import heading
+from dura.monitor.task.error import failed_attempt, raised_at
 from dura.records import Snapshot, TaskDetail, Want
 from dura.records.constants import MAX_DETAIL_WAITS
+from dura.store.undo.undo_question import AGAIN, FAIL
 from dura.values import json_text
 from dura.values.json_schema import describe
-from dura_tui.actions.selection import Target
-from dura_tui.app_protocol import dura_app
+from dura_tui.actions.selection import Selection, Target
 from dura_tui.dialogs.actions.confirm import ActionDialog
-from dura_tui.dialogs.actions.fields import Choices, Json, Line, YesOrNo, field_for
+from dura_tui.dialogs.actions.fields import Choices, Fault, Field, Json, Line, Rows, fact, field_for
 from dura_tui.dialogs.dialog import Paragraph
-from dura_tui.terminal.typeahead import Typeahead
+
+_NEEDS_YOU: Final = Text.assemble(("? needs you", "yellow"))
 
 _JSON_WIDTH: Final = 62
 """Maximum width, in terminal cells, up to which a JSON list or object is shown on one line."""
@@ -42,33 +47,46 @@ _MAX_INDENT_CELLS: Final = 20
 _MAX_LINE_ROWS: Final = 3
 """Maximum number of rows to which one line of the question whether to undo is wrapped."""
 
+_MAX_STEP_CELLS: Final = 20
+"""Maximum width of a step's name in a consequence, or in the line of the finished steps."""
+
+_MAX_NAMED_STEPS: Final = 4
+
 
 class AnswerDialog(ActionDialog):
-    """Shows a task's question, in the top border if it fits there, and reads the answer."""
+    """Shows a task's question, and reads the answer in the input that suits the question's form."""
 
-    BINDINGS: ClassVar[list[BindingType]] = [Binding("n", "no", show=False)]
+    note = _NEEDS_YOU
 
     def fields(self) -> Sequence[Widget]:
         [target] = self.targets
         assert target.question is not None, "the action applies to questions only"
-        self._question, self._asked = target.question, Paragraph(id="asked")
+        self.heading_pattern, self._question = "{}", target.question
+        self._asked = Paragraph(id="asked")
+        question, evidence = self.evidence()
+        self._text = VerticalScroll(Paragraph(lines(question)), id="question", can_focus=False)
+        told = VerticalScroll(Paragraph(lines(evidence)), id="details")
+        told.display = bool(evidence)
+        return self._text, self._asked, told, *self.answer_fields(), self.error
+
+    def evidence(self) -> tuple[list[Cell], list[Cell]]:
+        """Return the lines of the question, and those of its details."""
+        told = details(self._question)
+        return [cell(line, "bold") for line in prose_lines(self._question.text)], _detail_lines(told or "")
+
+    def answer_fields(self) -> Sequence[Widget]:
         form = json.loads(self._question.form)
-        self._answer = _Answers() if form.get("type") == "boolean" else field_for(form, "answer")
-        text = lines([cell(line, "bold yellow") for line in prose_lines(self._question.text)])
-        self._text = VerticalScroll(Paragraph(text, classes="fact"), id="question", can_focus=False)
-        self._text.display = False
-        self._wanted = printable(f"Answer: {describe(form)}")
+        self._answer, self._wanted = field_for(form, "answer"), printable(f"Answer: {describe(form)}")
         self._label = Paragraph(self._wanted, classes="label", markup=False)
         self._label.display = isinstance(self._answer, Line | Json)
-        parts: list[Widget] = [self._text, self._asked]
-        if told := details(self._question):
-            parts.append(VerticalScroll(Paragraph(lines(_detail_lines(told))), id="details"))
-        return (
-            *parts,
-            self._label,
-            self._answer,
-            *([] if isinstance(self._answer, _Answers) else [self.error]),
-        )
+        return self._label, self._answer
+
+    def answer(self) -> Any:
+        """Return the answer as it is typed and chosen. Raise `Fault` if it is missing or invalid."""
+        return self._answer.parsed()
+
+    def sentence(self) -> Cell:
+        return EMPTY
 
     def take_task(self, detail: TaskDetail) -> None:
         """Object if the question was closed. Only `MAX_DETAIL_WAITS` waits are read, so a full list tells nothing."""
@@ -78,91 +96,138 @@ class AnswerDialog(ActionDialog):
 
     def options(self) -> dict[str, Any]:
         question = self._question
-        return {"value": self._answer.parsed(), "step": question.step_name, "seen_event": question.event_name}
+        return {"value": self.answer(), "step": question.step_name, "seen_event": question.event_name}
 
     def planned(self, target: Target) -> None:
         """Show no plan, even if the answer to the task's own question happens to be `again`."""
 
     @property
     def worth_keeping(self) -> bool:
-        return not isinstance(self._answer, _Answers) or self.reason is not None
+        return True
 
     @property
     def scrolled(self) -> VerticalScroll:
         return self._text
 
-    def draw_heading(self) -> None:
-        first, *more = prose_lines(self._question.text) or [""]
-        # Once the question is inside, it stays there, although the heading may then widen the dialog.
-        self._text.display |= bool(more) or cell_len(first) > self.make_heading_room()
-        if self._text.display:
-            super().draw_heading()
-        elif first != self.heading:
-            self.show_heading(first)
-
     def draw_fields(self) -> None:
-        asked = heading(self._question, self.now)
-        if not self._text.display:
-            beside = cell_len(f", {plain(asked)}")
-            room = self.make_room(cell_len(str(self.label)) + beside)
-            asked = (*cell(f"{self.cut_label(max(room - beside, room // 2))}, ", FAINT), *asked)
-        self._asked.update(to_text(asked))
+        self._asked.update(to_text(heading(self._question, self.now)))
         if isinstance(self._answer, Line):
             self._label.update("; ".join(filter(None, (self._wanted, self._answer.reading()))))
 
-    def prompt(self) -> str:
-        """Name the chosen answer, since a list without the focus hardly shows it. Yes and no have their own prompt."""
-        if isinstance(self._answer, _Answers):
-            return ""
-        if isinstance(self._answer, Choices):
-            return self.fit_text(f"Press y to answer {self._answer.chosen}.")
-        return super().prompt()
+    @property
+    def verb(self) -> str:
+        chosen = self._answer.chosen if isinstance(self._answer, Choices) else None
+        return f"answer {clip_middle(printable(chosen.label), _MAX_STEP_CELLS)}" if chosen else "answer"
 
-    def action_no(self) -> None:
-        """Leave the dialog. But if "no" is chosen and its line was left, go back there, so that `n` answers."""
-        if self.focused is None and isinstance(self._answer, _Answers) and self._answer.chosen == "no":
-            self._answer.action_choose(1)
-            self.set_focus(self._answer)
-        else:
-            self.action_leave()
+    def hints(self) -> list[str]:
+        hints = super().hints()
+        if isinstance(self.focused, VerticalScroll):
+            return ["↑↓ scroll", *hints[1:]]
+        return [
+            "enter new line" if isinstance(self.focused, Json) and not self.focused.is_json else "",
+            *hints,
+        ]
+
+
+class DoubtDialog(AnswerDialog):
+    """Asks whether the call of a step with `once=True` has had its effect, and if so, for its result."""
+
+    def evidence(self) -> tuple[list[Cell], list[Cell]]:
+        try:
+            told = json.loads(self._question.details)
+            began, error = datetime.fromisoformat(told["began_at"]), str(told["error"])
+        except ValueError, KeyError, TypeError:
+            return super().evidence()  # The text of an older question has the error.
+        step = printable(self._question.step_name)
+        question: list[Cell] = [(("Did ", "bold"), (step, "bold yellow"), (" happen?", "bold"))]
+        if told.get("may_be_executing"):
+            question.append(cell("▲ The call may still be executing, and have its effect later.", "yellow"))
+        if refusal := told.get("refusal"):
+            question.append(cell(printable(f"✗ The last answer was refused: {refusal}"), "red"))
+        return question, [
+            fact("Began", (f"{at(began, self.now)}, with once=True", "")),
+            fact("Ended", ("without a result: ", ""), *_error(error)),
+        ]
+
+    def answer_fields(self) -> Sequence[Widget]:
+        given = json.loads(self._question.form).get("$defs", {}).get("given")
+        form = given["properties"]["result"] if given else {}
+        self._takes_result, self._wanted = bool(given), printable(describe(form))
+        step = clip_middle(printable(self._question.step_name), _MAX_STEP_CELLS)
+        choices = [
+            Choice("Yes, it happened", None, "continues with the result below" if given else "continues"),
+            Choice("No, call it again", AGAIN, f"calls {step} a second time", is_risky=True),
+            Choice("No, give up", FAIL, f"lets {step} fail"),
+        ]
+        self._choice, self._answer = Choices(choices, "", id="verdict"), field_for(form, "result")
+        self._field = Field(self._answer)
+        self._asked.display = self._field.display = False
+        return self._choice, self._field
+
+    def on_mount(self) -> None:
+        self.set_focus(self._choice)
+
+    @on(OptionList.OptionHighlighted, "#verdict")
+    def _offer_result(self, event: OptionList.OptionHighlighted) -> None:
+        self._field.display = self._takes_result and event.option_index == 0
+        # The arrows still move in the list from these inputs.
+        if self._field.display and isinstance(self._answer, Line | Rows) and self.focused is self._choice:
+            self.focus_first(self._field)
+
+    def answer(self) -> Any:
+        if word := self._choice.parsed():
+            return word
+        if not self._takes_result:
+            return "done"
+        if isinstance(self._answer, Json) and not self._answer.text.strip():
+            raise Fault("Type the result as JSON, or null if the step returns nothing.", self._answer, FAINT)
+        return {"result": self._answer.parsed()}
+
+    def draw_fields(self) -> None:
+        reading = self._answer.reading() if isinstance(self._answer, Line) else ""
+        wanted = clip(reading or self._wanted, self.make_room() * 2 // 3)
+        self._field.describe("Result", wanted, "" if self.fault else "fits")
 
     @property
     def verb(self) -> str:
-        return f"answer {self._answer.chosen}" if isinstance(self._answer, _Answers) else "answer"
-
-    def hints(self) -> list[str]:
-        focused, answer = self.focused, self._answer
-        if isinstance(answer, _Answers):
-            answer.refresh()
-            if focused is answer:
-                return ["" if self.objection else "y yes · n no", "r reason", "esc back"]
-        enter, *rest = super().hints()
-        if isinstance(focused, Json) and not focused.is_json:
-            enter = "enter new line"
-        return [enter, "↓ ↑ scroll" if isinstance(focused, VerticalScroll) else "", *rest]
+        return ("continue", "call it again", "give up")[self._choice.highlighted or 0]
 
 
 class UndoQuestionDialog(ActionDialog):
-    """Offers the answers `again` (resume) and `fail` (undo). `again` is preselected, and its plan is shown."""
+    """Offers to resume a failed task, or to run its undo steps. If resuming is chosen, it shows the plan."""
 
+    note = _NEEDS_YOU
+    _detail: TaskDetail | None = None
     _question = ""
     """The text of the question, if it concerns a step in doubt, or an undo step that is out of reach."""
     _doubting: frozenset[str] = frozenset()
     """Ids of the tasks whose irreversible step may or may not have run. Each must be answered separately."""
 
+    def __init__(self, action: Action, subject: Target | Selection, *, resumes: bool, **options: Any) -> None:
+        """With `resumes`, the operator has pressed the key of a requeue, and so has chosen already."""
+        super().__init__(action, subject, **options)
+        self._resumes = resumes
+
     def fields(self) -> Sequence[Widget]:
-        self.heading_pattern = "Resume or undo {}?" if self.selection is None else "Resume or undo?"
+        self.heading_pattern = "{}" if self.selection is None else "Resume or undo?"
         return ()
 
     def on_mount(self) -> None:
-        self.offer(
-            {
-                "again: resume, and keep the finished steps": {"value": "again"},
-                "fail: run the undo steps, then fail": {"value": "fail"},
-            }
-        )
-        self.menu.display = True
+        self.offer(self._ways(), 0 if self._resumes else None)
         self.set_focus(self.menu)
+
+    def _ways(self) -> list[Choice]:
+        again, fail = {"value": AGAIN}, {"value": FAIL}
+        if self._question:  # Its text explains the two answers by their names.
+            return [
+                Choice(f'Resume ("{AGAIN}")', again, "replays the task, as said above", is_risky=True),
+                Choice(f'Undo ("{FAIL}")', fail, "runs the undo steps that it reaches", is_risky=True),
+            ]
+        step = clip_middle(self._failed_step, _MAX_STEP_CELLS) or "what has failed"
+        return [
+            Choice("Resume", again, f"tries {step} again"),
+            Choice("Undo", fail, "runs the undo steps, then fails", is_risky=True),
+        ]
 
     def wants(self, want: Want) -> Want:
         wanted = super().wants(want)
@@ -181,17 +246,40 @@ class UndoQuestionDialog(ActionDialog):
         asked = detail.undo_question
         if asked is not None and (asked.details not in (None, "null") or detail.task.ending is not None):
             self._question = asked.text
+        self._detail = detail
+        if (ways := self._ways()) != self.menu.choices:
+            self.menu.offer(ways)
+
+    @property
+    def ready(self) -> bool:
+        """Whether the evidence is shown, which may warn of a step in doubt."""
+        return self.selection is not None or self._detail is not None
+
+    @property
+    def _failed_step(self) -> str:
+        attempt = self._detail and failed_attempt(self._detail)
+        return printable(attempt.failed_step or "") if attempt else ""
 
     def is_harmless(self) -> bool:
         return not (self.menu.highlighted or self._question)
 
     @property
     def verb(self) -> str:
-        return "undo" if self.menu.highlighted else "resume"
+        return self.menu.chosen.label.split()[0] if self.menu.chosen else "confirm"
 
     @property
     def says(self) -> str:
         return "Runs the undo steps of {}" if self.menu.highlighted else "Resumes {}"
+
+    def sentence(self) -> Cell:
+        if self.selection is not None and self.targets and self.menu.chosen is None:
+            return cell(f"Resume or undo {self.what()}?", "bold")
+        if self.selection is not None or self.plan.reading.risks:
+            return super().sentence()
+        if self._question:
+            return EMPTY
+        failed = (self._failed_step, "bold yellow") if self._failed_step else ("The task", "bold")
+        return failed, (" has failed. Resume or undo?", "bold")
 
     def facts(self) -> list[Cell]:
         if self._question:
@@ -201,17 +289,38 @@ class UndoQuestionDialog(ActionDialog):
             return [cell(first, "yellow"), *map(cell, rest)]
         if self.selection is not None:
             return super().facts()
-        return [cell("The task failed unexpectedly. No undo step has run yet."), *super().facts()]
+        return [EMPTY, *self._evidence(self._detail)] if self._detail else []
+
+    def _evidence(self, detail: TaskDetail) -> list[Cell]:
+        """Return the last finished steps, and when, why and where the task has failed."""
+        steps = [printable(row.name) for row in detail.checkpoints if row.kind is None and not row.timed_out]
+        named, earlier = steps[-_MAX_NAMED_STEPS:], len(steps[:-_MAX_NAMED_STEPS])
+        done = [(f"{plural(earlier, 'step')}, then  ", FAINT)] if earlier else []
+        for name in named:
+            done += ("✓ ", "green"), (f"{clip_middle(name, _MAX_STEP_CELLS)}  ", "")
+        found = [fact("Done", *done)] if done else []
+        if (attempt := failed_attempt(detail)) is not None and (reason := attempt.failure_reason):
+            error = clip(printable(json_text.failure(reason).headline), self.make_room() * 3 // 2)
+            found.append(fact("Failed", (f"{at(attempt.ended_at, self.now)}, ", ""), *_error(error)))
+            if (frame := raised_at(reason)) is not None:
+                found.append(fact("At", (printable(f"{frame.path}:{frame.line}"), "cyan")))
+        return found
 
     def request(self, target: Target) -> Answer:
         return Answer(target=target, step=UNDO_QUESTION, seen_event=target.undo_question, **self.given)
+
+
+def _error(text: str) -> Cell:
+    """Return an error as one line, with its class in red."""
+    kind, colon, message = printable(text).partition(": ")
+    return (kind, "red" if colon else ""), (colon + message, "")
 
 
 def _detail_lines(told: str) -> list[Cell]:
     """Format a question's details: a JSON object as two columns of names and values, anything else as JSON."""
     parts = json_text.parts(told) if told.lstrip().startswith("{") else []
     if not parts:
-        return [cell(line) for line in json_lines(told, _JSON_WIDTH)]
+        return [cell(line) for line in json_lines(told, _JSON_WIDTH) if told]
     names = [printable(part.name) for part in parts]
     width = min(max(map(cell_len, names)), _MAX_INDENT_CELLS) + 3
     found: list[Cell] = []
@@ -222,63 +331,3 @@ def _detail_lines(told: str) -> list[Cell]:
             label = "" if place else f"{name} "
             found.append(((label + " " * (width - cell_len(label)), FAINT), (line, "")))
     return found
-
-
-class _Answers(YesOrNo):
-    """A field that shows yes and no on one line. Pressing `y` or `n` twice submits that answer.
-
-    A letter does not submit the answer if its key is held down, or if it is part of a longer text.
-    """
-
-    _typed = ""
-    """The answer whose letter was pressed last."""
-
-    def action_choose(self, place: int) -> None:
-        super().action_choose(place)
-        self._typed = self.chosen
-        self.refresh()
-
-    async def on_key(self, event: Key) -> None:
-        """Submit the answer when its letter is pressed a second time.
-
-        After a letter that has no binding, ignore the rest of the text. Otherwise the `nn` in a word such as
-        `cannot` would answer no.
-        """
-        app = dura_app(self)
-        if self._typed == self.chosen and event.key == self.chosen[:1]:
-            event.stop()
-            cast("AnswerDialog", self.screen).expect_commands(is_confirmed=True)
-            if await cast("Typeahead", app).text_goes_on():
-                app.burst.drop_rest_of_text()
-            elif self.is_attached and self.screen.is_active:
-                self.screen.call_later(cast("AnswerDialog", self.screen).action_yes)
-        elif event.is_printable and event.key not in self.screen.active_bindings:
-            app.burst.drop_rest_of_text()
-
-    def render_line(self, y: int) -> Strip:  # noqa: ARG002
-        plain, selected = self.rich_style, self.get_component_rich_style("option-list--option-highlighted")
-        answers = [
-            Segment(
-                f"▸ {name} " if is_chosen else f"  {name} ",
-                (selected if is_chosen else plain) + Style(meta={"option": place}),
-            )
-            for place, name in enumerate(self.names)
-            for is_chosen in [place == self.highlighted]
-        ]
-        hint = self._hint()
-        gap = " " * max(min(self.size.width - len(hint) - 13, 7), 1)
-        yes, no = answers
-        line = Strip(
-            [yes, Segment("  ", plain), no, Segment(gap + hint, plain + Style(bold=bool(self.chosen)))]
-        )
-        return line.adjust_cell_length(self.size.width, plain)
-
-    def _hint(self) -> str:
-        if cast("AnswerDialog", self.screen).objection:
-            return ""
-        if not self.chosen:
-            return self.missing if self.has_focus else ""
-        if self.screen.focused is None:
-            return "Press y to answer yes." if self.chosen == "yes" else "Press y, or n twice, to answer no."
-        times = "again" if self._typed == self.chosen else "twice"
-        return f"Press {self.chosen[0]} {times} to answer {self.chosen}." if self.has_focus else ""

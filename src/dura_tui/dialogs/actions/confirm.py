@@ -1,12 +1,12 @@
 """The dialog in which the operator confirms an action, on one target or on many.
 
 It is drawn from the action's declaration: one sentence that says what will happen, the targets, a line for each
-option, and the plan. `↓` shows the other ways to do the action. An action whose inputs depend on stored data, such
-as the form of a question, has a subclass that adds them.
+option, the ways to do it with their consequences, the plan, the reason and the button. An action whose inputs depend
+on stored data, such as the form of a question, has a subclass that adds them.
 
 The dialog must not confirm by accident. Only `y` confirms. Enter moves past the last field and never closes the
 dialog, so holding it down does nothing. Past the last field no widget has the focus, so `y` confirms even after
-text was typed. If much is at stake, the operator first types the number that the sentence names; see `stake`.
+text was typed. If much is repeated or destroyed, the operator first types the sentence's number; see `stake`.
 """
 
 from collections.abc import Sequence
@@ -23,11 +23,11 @@ from textual.app import ComposeResult
 from textual.await_complete import AwaitComplete
 from textual.binding import Binding, BindingType
 from textual.containers import Horizontal, Vertical, VerticalScroll
-from textual.events import Key
+from textual.events import Click, Key
 from textual.widget import Widget
 from textual.widgets import Input, OptionList, TextArea
 
-from dura.actions.action import Action, Option, Outcome, Request, Ways
+from dura.actions.action import Action, Choice, Option, Outcome, Request
 from dura.base.text.display import number, plural, printable
 from dura.monitor.format import cells
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell
@@ -40,16 +40,13 @@ from dura_tui.actions.task_label import TaskLabel, cut_labels, list_with, task_l
 from dura_tui.app_protocol import dura_app
 from dura_tui.background_reader import ActionDone, CopyAsked
 from dura_tui.dialogs.actions.bulk_targets import Matches
-from dura_tui.dialogs.actions.fields import Choices, Fault, Line, Row, Rows
+from dura_tui.dialogs.actions.fields import Choices, Fault, Line, Row, Rows, labelled
 from dura_tui.dialogs.actions.preview import PlanView
 from dura_tui.dialogs.actions.progress import ProgressDialog
-from dura_tui.dialogs.dialog import Dialog, Menu, Paragraph, put
+from dura_tui.dialogs.dialog import Dialog, Paragraph, put
 from dura_tui.settings.keys import KEYS, MOVING
 from dura_tui.terminal.typeahead import READ_SECONDS, WRITE_SECONDS
 from dura_tui.widgets.inputs import Entry, JsonEditor
-
-_MAX_HARMLESS_TARGETS: Final = 10
-"""Up to this many targets, `y` alone confirms an action that repeats and destroys nothing."""
 
 _MIN_SCROLLING_ROWS: Final = 3
 """The rows that a scrolling part, such as the plan or a list of choices, keeps in a crowded dialog."""
@@ -122,8 +119,8 @@ class ActionDialog(Dialog[bool]):
         self.fault: Fault | None = None
         self.objection = ""
         """Why the action would be refused, as far as the latest snapshot tells."""
-        self._ways: Ways | None = None
-        """The ways to do the action; None until the plans of the usual way are read."""
+        self._knows_ways = False
+        """Whether the ways to do the action have been offered, which needs the plans of the usual way."""
         self._progress: object = None
         """The task's run, state, steps and family at the last read. A change reloads the plan."""
         self._acting = False
@@ -131,21 +128,21 @@ class ActionDialog(Dialog[bool]):
         self._return_to: Widget | None = None
         """The field that the user has left with Enter. Escape returns the focus to this field."""
         self._is_at_end = False
-        """Whether Enter or Tab has led past the last field, so that the dialog says how to confirm."""
+        """Whether Enter or Tab has led past the last field."""
         self._crowded_layout: object = None
 
         self.error = Paragraph()
         """The widget that shows `fault`. A subclass includes it in its `fields`."""
         self.plan = PlanView(self.store, self._take_plans, only_warnings=self.shows_only_warnings)
-        self.menu = Menu(id="ways", marks=True)
+        self.menu = Choices((), "", id="ways")
         self._facts, self._notes = Paragraph(id="facts"), Paragraph(id="notes")
         self._rows = Rows([self._row(option) for option in action.options if option.label])
         self._fields = (*self.fields(), self.menu)
-        self._reason = Entry(placeholder="reason, for the audit log (optional)", id="reason", compact=True)
+        self._reason = Entry(placeholder="optional, for the audit", id="reason", compact=True)
         self._count = Entry(id="count", compact=True, select_on_focus=False, is_number=True)
         self._count_label = Paragraph(classes="word")
-        self._count_row = Horizontal(self._count_label, self._count, classes="row", id="count-row")
-        self._reason.display = self.menu.display = False
+        self._button = Paragraph(id="button")
+        self.menu.display = False
 
     # --- what a subclass may change ----------------------------------------------------------------------------------
 
@@ -160,7 +157,7 @@ class ActionDialog(Dialog[bool]):
             raise Fault(
                 f"Fill in {' or '.join(repr(row.label.content) for row in self._rows.rows)}.", None, FAINT
             )
-        return typed | [*(self._ways or {}).values(), {}][self.menu.highlighted or 0]
+        return typed | (self.menu.parsed() if self.menu.display else {})
 
     def request(self, target: Target) -> Request:
         """Build the request for one target. This is only called if the input is valid."""
@@ -246,10 +243,6 @@ class ActionDialog(Dialog[bool]):
         )
         return f"{what} and {plural(others, 'descendant')}" if others else what
 
-    def prompt(self) -> str:
-        """Return the sentence that tells the user how to confirm."""
-        return f"Press y to {self.verb}."
-
     @property
     def worth_keeping(self) -> bool:
         """Whether the dialog stays open after a refusal, because it has input, or a plan that may have changed."""
@@ -294,13 +287,14 @@ class ActionDialog(Dialog[bool]):
         self.set_focus(next(iter(self.inputs(within)), None), scroll_visible=False)
 
     def body(self) -> ComposeResult:
-        """Yield the facts, the fields, the input for the reason, and a footer that does not scroll."""
+        """Yield the facts and the fields, and then the plan, the reason and the button, which do not scroll."""
         yield self._facts
         yield from self._fields
-        yield self._reason
-        yield Vertical(self.plan, self._count_row, self._notes, classes="below")
+        with Vertical(self.plan, labelled("Reason", self._reason), self._notes, classes="below"):
+            yield Horizontal(self._count_label, self._count, self._button, classes="row", id="last-row")
 
     def on_mount(self) -> None:
+        self.box.set_class(self.has_class("-low"), "-tight")
         self.screen_layout_refresh_signal.subscribe(self, self._uncover_fields, immediate=True)
         self.screen_layout_refresh_signal.subscribe(self, lambda _: self.draw_keys())
         self.watch(self.plan, "scroll_y", self.draw_keys, init=False)
@@ -365,14 +359,14 @@ class ActionDialog(Dialog[bool]):
         """The number that the operator must type before `y` counts, or 0 if `y` is enough.
 
         That is the number of steps that may be repeated or ignored, or else that of the tasks that lose something.
-        `y` is enough for one of either, and for a few tasks to which nothing can happen.
+        `y` is enough for one of either, and for any number of tasks that lose nothing.
         """
         reading, count = self.plan.reading, self.number
         if self._repeated > 1:
             return self._repeated
         if self.act.is_urgent and not self._skips_plan and reading.descendants:
             return reading.descendants + 1
-        is_safe = self.is_harmless() and not reading.risks and count <= _MAX_HARMLESS_TARGETS
+        is_safe = self.is_harmless() and not reading.risks
         return count if self.found and count > 1 and not is_safe else 0
 
     @property
@@ -401,7 +395,7 @@ class ActionDialog(Dialog[bool]):
             return WRITE_SECONDS
         waiting = dura_app(self).burst.waiting
         confirms = bool(waiting) and isinstance(waiting[0], Key) and waiting[0].key == "y"
-        return READ_SECONDS if self._is_loading and (self._ways is None or confirms) else 0.0
+        return READ_SECONDS if self._is_loading and (not self._knows_ways or confirms) else 0.0
 
     # --- the ways ----------------------------------------------------------------------------------------------------
 
@@ -411,23 +405,21 @@ class ActionDialog(Dialog[bool]):
             self.offer(self.act.request.ways(list(reading.plans.values()), is_refused=bool(reading.refused)))
         self.redraw()
 
-    def offer(self, ways: Ways) -> None:
-        """Fill the list of ways. Once the list is shown, it no longer changes under the operator's eyes."""
-        self._ways = ways
-        self.menu.set_options(map(Text, map(printable, ways)))
-        self.menu.highlighted = 0 if ways else None
+    def offer(self, ways: Sequence[Choice], chosen: int | None = 0) -> None:
+        """List the ways, if there are several. The list then no longer changes under the operator's eyes."""
+        self._knows_ways = True
+        if len(ways) > 1:
+            self.menu.offer(ways)
+            self.menu.display, self.menu.highlighted = True, chosen
 
-    def _fit_ways(self) -> None:
-        shown = self.fit_names(map(printable, self._ways or ()), beside=len("▸ "))
-        for place, way in enumerate(self._ways or ()):
-            self.menu.replace_option_prompt_at_index(place, Text(shown[printable(way)]))
+    @property
+    def _choices(self) -> Choices | None:
+        """The list in which the arrows move: the focused one, or else the first."""
+        lists = [each for each in (self.focused, *self.inputs()) if isinstance(each, Choices)]
+        return lists[0] if lists else None
 
     def action_choose(self, step: int) -> None:
-        """Move in the list that was left with Enter, or else in the list of ways, which this shows."""
-        menu = self._return_to if isinstance(self._return_to, OptionList) else self.menu
-        if menu.option_count > 1:
-            menu.display = True
-            self._fit_ways()
+        if (menu := self._choices) is not None:
             self.set_focus(menu)
             menu.action_cursor_down() if step > 0 else menu.action_cursor_up()
 
@@ -452,18 +444,21 @@ class ActionDialog(Dialog[bool]):
         self._crowded_layout = None
         for part in self.query("VerticalScroll, OptionList"):
             part.styles.max_height = None
-        if self.menu.display:
-            self._fit_ways()
+        self.box.set_class(self.has_class("-low"), "-tight")
+        for menu in self.query(Choices):
+            menu.offer(menu.choices)
         self.redraw()
 
     def _uncover_fields(self, _: object) -> None:
-        """If the dialog lacks rows, take them from a text that scrolls, or else from a list of choices."""
+        """If the dialog lacks rows, take its blank lines, then those of a text that scrolls, then of a list."""
         lacking = self.box.max_scroll_y
         layout = lacking, [part.outer_size for part in self.box.children]
         if lacking and layout != self._crowded_layout:  # Textual may report one layout several times.
             self._crowded_layout = layout
             parts = (*reversed(self.query(VerticalScroll)), *self.query(OptionList))
-            if part := next((part for part in parts if part.size.height > _MIN_SCROLLING_ROWS), None):
+            if not self.box.has_class("-tight"):
+                self.box.add_class("-tight")
+            elif part := next((part for part in parts if part.size.height > _MIN_SCROLLING_ROWS), None):
                 part.styles.max_height = max(part.size.height - lacking, _MIN_SCROLLING_ROWS)
 
     def cut_label(self, width: int) -> str:
@@ -474,7 +469,7 @@ class ActionDialog(Dialog[bool]):
         words = cell_len(self.heading_pattern.format(""))
         room = self.make_heading_room(cell_len(self.heading_pattern.format(self.label)))
         if (heading := self.heading_pattern.format(self.cut_label(room - words))) != self.heading:
-            self.show_heading(heading)
+            self.show_heading(heading, self.label.detail)
 
     def redraw(self) -> None:
         try:
@@ -488,16 +483,17 @@ class ActionDialog(Dialog[bool]):
         )
         self.draw_heading()
         self.draw_fields()
-        put(self._facts, lines([self._sentence(), *self.facts()]))
+        put(self._facts, lines([*filter(None, [self.sentence()]), *self.facts()]))
         self._facts.set_class(self._has_fields, "-above-fields")
         put(self.error, to_text(self.fault.shown if self.fault and self.has_work else EMPTY))
         if self._count.has_focus and not self.stake:
             self.set_focus(None)
-        self._count_row.display = bool(self.stake)
+        self._count.display = self._count_label.display = bool(self.stake)
+        self.set_class(bool(self.reason), "-has-reason")
         self._count_label.update(Text(f"Type {number(self.stake)} to continue  ", "bold"))
         self.draw_keys()
 
-    def _sentence(self) -> Cell:
+    def sentence(self) -> Cell:
         """Return the first line, which says what will happen, and to how many tasks."""
         if not self.found:
             return cell(f"Finding the matches … {number(len(self.targets))}", FAINT)
@@ -531,37 +527,49 @@ class ActionDialog(Dialog[bool]):
         return found
 
     def draw_keys(self) -> None:
-        """Draw what depends on the focus: the keys in the bottom border, and the notes above them."""
+        """Draw what depends on the focus: the keys in the bottom border, the notes, and the button."""
         self.show_keys(" · ".join(filter(None, self.hints())))
         put(self._notes, lines(self.notes()))
+        self._button.update(to_text(self._button_cell()))
+
+    def _button_cell(self) -> Cell:
+        """Return the button, which is lit if `y` confirms. Otherwise it follows what must be done first."""
+        if self.objection or (self.found and not (self.targets and self.has_work)):
+            return EMPTY
+        verb = self.verb
+        if verb == "cancel":  # In other programs, "cancel" alone means closing the dialog.
+            verb = "cancel the task" if self.number == 1 else "cancel the tasks"
+        button = f" y  {verb[:1].upper()}{verb[1:]} "
+        dimmed = button, f"reverse {FAINT}"
+        if self.fault:
+            return (
+                "choose, then " if isinstance(self.fault.field, Choices) else "fill in, then ",
+                FAINT,
+            ), dimmed
+        if not self.check_action("yes", ()):
+            return ("enter", "bold blue"), (", then ", FAINT), dimmed
+        if self._lacks_number or not self.can_confirm:
+            return ("then ", FAINT), dimmed
+        is_risky = self.menu.chosen is not None and self.menu.chosen.is_risky
+        return cell(button, "bold reverse red" if is_risky else "bold reverse blue")
 
     def hints(self) -> list[str]:
         """Return the key hints for the bottom border. They name only keys that work with the current focus."""
         focused = self.focused
         if self.found and not self.targets:
-            return ["esc back"]
+            return ["esc close"]
         is_typing = isinstance(focused, Input | TextArea)
-        takes_y = self.check_action("yes", ()) and not (focused and focused.check_consume_key("y", "y"))
-        confirms = takes_y and self.can_confirm
-        yes, back = self.verb, "back"
-        if yes == "cancel":  # In other programs, "cancel" alone means closing the dialog.
-            yes, back = (
-                ("cancel the task", "keep it") if self.number == 1 else ("cancel the tasks", "keep them")
-            )
-        choose = "↓ ↑ choose" if self.menu.display or isinstance(focused, Choices) else "↓ other ways"
         return [
-            "enter next" if focused is not None and not confirms else "",
-            f"y {yes}" if confirms else "",
-            choose if self.menu.option_count > 1 or isinstance(focused, Choices) else "",
+            "↑↓ choose" if self._choices is not None and not isinstance(focused, TextArea) else "",
             f"* {self._filtered.quantity}" if self._filtered and not is_typing else "",
+            "tab next field",
             self.field_keys if focused in self.inputs() else "",
-            "r reason" if not is_typing else "",
-            "esc edit" if self._return_to else f"esc {back}",
-            "tab more" if is_typing else "",
+            "^o copy as command",
+            "esc edit" if self._return_to else "esc close",
         ]
 
     def notes(self) -> list[Cell]:
-        """Return the last lines, which say why the action is refused, or else how to confirm it."""
+        """Return the last lines, which say what is out of sight, and why the action is refused."""
         notes, text = [], self.scrolled
         if text.display and text.max_scroll_y:
             below = text.max_scroll_y - round(text.scroll_y)
@@ -574,8 +582,6 @@ class ActionDialog(Dialog[bool]):
             notes.append(cell(self._refusal, "red"))
         elif self.objection and self.has_work:
             notes.append(cell(f"✗ {self.act.label} refused: {self.objection}", "red"))
-        elif self._is_at_end and self.can_confirm and not self._lacks_number and (prompt := self.prompt()):
-            notes.append(cell(prompt, "bold"))
         elif self._is_at_end and self.found and self.ready and not (self.has_work or self.plan.display):
             notes.append(cell("There is nothing to do. Press esc to go back.", "bold"))
         return notes
@@ -592,11 +598,11 @@ class ActionDialog(Dialog[bool]):
         return self.plan
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
-        """Leave the page keys to the fields unless a text is cut off. In a list of values, `y` may begin a word."""
+        """Leave the page keys to the fields unless a text is cut off, and `y` to a field that takes it as text."""
         if action == "read_on":
             is_cut = self.scrolled.display and self.scrolled.max_scroll_y > 0
             return is_cut and not isinstance(self.focused, VerticalScroll)
-        return action != "yes" or not isinstance(self.focused, Choices | VerticalScroll)
+        return action != "yes" or not (self.focused and self.focused.check_consume_key("y", "y"))
 
     def action_read_on(self, pages: int) -> None:
         self.scrolled.scroll_relative(y=pages * max(self.scrolled.size.height - 1, 1), animate=False)
@@ -671,7 +677,6 @@ class ActionDialog(Dialog[bool]):
 
     def action_tab(self, step: int) -> None:
         """Go to the next field, or with -1 to the previous one. The reason is the last field."""
-        self._reason.display = bool(self.targets)
         # Textual orders the chain by position, which a field that has just been revealed does not have yet.
         chain = set(self.focus_chain) - {self._reason}
         fields = [field for field in self.walk_children(Widget) if field in chain]
@@ -681,7 +686,6 @@ class ActionDialog(Dialog[bool]):
 
     def action_reason(self) -> None:
         if self.targets:
-            self._reason.display = True
             self.set_focus(self._reason)
 
     def action_leave(self) -> None:
@@ -704,6 +708,12 @@ class ActionDialog(Dialog[bool]):
             self.app.post_message(CopyAsked(text, "the command"))
 
     # --- doing it ----------------------------------------------------------------------------------------------------
+
+    @on(Click, "#button")
+    def _press_button(self, event: Click) -> None:
+        """Confirm, unless this is the second click of a double click, whose first may have chosen something."""
+        if event.chain == 1:
+            self.action_yes()
 
     def action_yes(self) -> None:
         """Carry the action out. If an input is invalid or the number was not typed, go to that input."""
@@ -776,7 +786,7 @@ class ActionDialog(Dialog[bool]):
         if self.app.screen is self:
             self.dismiss(done)
         else:
-            # Another screen, such as the command palette, is open above this dialog. Close that screen first,
+            # Another screen is open above this dialog. Close that screen first,
             # and try again after its message has been processed.
             self.pop_until_active()
             self.app.call_later(self._close, done)

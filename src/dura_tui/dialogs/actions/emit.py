@@ -24,9 +24,9 @@ from textual.widgets import Input
 from dura.actions.event_actions import Emit
 from dura.base.text.case_folding import contains
 from dura.base.text.display import number, plural, printable, short_id
-from dura.monitor.format.cells import FAINT, Cell, cell
-from dura.monitor.format.format_values import ago, json_line
-from dura.monitor.format.print_tables import lines
+from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell
+from dura.monitor.format.format_values import ago, countdown, json_line
+from dura.monitor.format.print_tables import lines, to_text
 from dura.records import AwaitedEvent, EventRow, PayloadTemplate, Snapshot, Waiter, Want
 from dura.values.json_schema import describe
 from dura.values.parse_typed_input import describe_payload, payload_objection
@@ -34,7 +34,7 @@ from dura_tui.actions.json_payload import beginnings
 from dura_tui.actions.selection import Target
 from dura_tui.actions.task_label import cut_labels, task_label
 from dura_tui.dialogs.actions.confirm import ActionDialog
-from dura_tui.dialogs.actions.fields import Choices, Fault, Json, Line, Rows, field_for
+from dura_tui.dialogs.actions.fields import Choices, Fault, Field, Json, Line, Rows, fact, field_for, labelled
 from dura_tui.dialogs.dialog import Paragraph, put
 from dura_tui.widgets.inputs import Entry, harmless
 
@@ -42,6 +42,8 @@ _AWAITED: Final = 200
 _NAMES_SHOWN: Final = 4
 _EVENTS_NAMED: Final = 8
 _WOKEN_SHOWN: Final = 4
+_BESIDE_NAME_CELLS: Final = 12
+"""The cells that the label, the padding and the cursor take in the line of the event's name."""
 _MIN_OTHER_ROWS: Final = 15
 """The rows of the screen that are kept for the payload and the frame. A third of the rest may name events."""
 
@@ -78,14 +80,15 @@ class EmitDialog(ActionDialog):
         self._form_box.display = False
         self._events: set[str | None] = set()
         self._events_of_runs: dict[str, set[str]] = {}
-        self._from = Paragraph(id="template", classes="label")
+        self._from = Paragraph(id="template", classes="hint")
+        self._field = Field(self._form_box, self._editor)
         if self.selection is not None:
-            return self._from, self._editor, self.error
+            return self._field, self._from, self.error
         self._event_name = self.targets[0].event_name or ""
         self._event_line = Entry(self._event_name, placeholder="approved:ord_1", id="event", compact=True)
         self._names, self._preview = Paragraph(), Paragraph(id="emit-preview")
-        name = Paragraph("Event name", classes="label"), self._event_line, self._names
-        return *name, self._from, self._form_box, self._editor, self.error, self._preview
+        name = labelled("Event", self._event_line)
+        return name, self._names, self._preview, self._field, self._from, self.error
 
     def on_mount(self) -> None:
         if self._event_name:
@@ -93,12 +96,11 @@ class EmitDialog(ActionDialog):
 
     @property
     def says(self) -> str:
-        if self.selection is not None:
-            return "Emits {}, and wakes every task that waits for one"
-        woken = (
-            plural(self._waiting()[1], "task") if self.ready and self._event_name else "the tasks that wait"
-        )
-        return f"Emits {{}}, and wakes {woken}"
+        return "Emits {}, and wakes every task that waits for one"
+
+    def sentence(self) -> Cell:
+        """Leave the sentence out for one event, whose dialog names the tasks that wake."""
+        return EMPTY if self.selection is None else super().sentence()
 
     def facts(self) -> list[Cell]:
         """Return the lines above the fields. For many events they list the names, which the rows may not show."""
@@ -107,11 +109,12 @@ class EmitDialog(ActionDialog):
         return [*self._race, *super().facts(), *self._named] if self.found else super().facts()
 
     def notes(self) -> list[Cell]:
-        """Name the events again if a long payload has pushed them out of sight."""
+        """Warn that an event is final. Name the events again if a long payload has pushed them out of sight."""
+        notes = super().notes() or [cell("▲ An event cannot be changed once it is emitted.", "yellow")]
         if not (self.found and self.box.max_scroll_y and self.focused is None):
-            return super().notes()
+            return notes
         named = [*self._race, *self._named] if self.selection else self._emits([self._event_name])
-        return [*named, *super().notes()]
+        return [*named, *notes]
 
     @cached_property
     def _named(self) -> list[Cell]:
@@ -273,25 +276,31 @@ class EmitDialog(ActionDialog):
         self._offer(ways[place % len(ways)])
         self._show_form(shown=place == len(ways) and self._form is not None and not self._force)
 
-    def _payload_label(self) -> Cell:
+    def _draw_payload(self) -> None:
+        """Say in the field's border where the payload is from, and below the field which type is expected."""
         label, field = "Payload" if self.selection is None else "Payload of each", self._input
+        remark, hint = "as JSON" if field is self._editor else "", EMPTY
         if self._force:
-            return cell(f"{label}, as JSON; ^f has turned the type check off", "bold yellow")
-        if isinstance(field, Line):
-            wanted = describe(json.loads(self._form_of[1] or "{}"))
-            return cell("; ".join(filter(None, (f"{label}: {printable(wanted)}", field.reading()))))
-        if isinstance(field, Choices) and field.chosen:
-            # Name the choice in the label, since a list without the focus hardly shows its selection.
-            return (f"{label}: ", ""), (field.chosen, "bold yellow")
-        if field is not self._editor:
-            return cell(label)
-        if (template := self._template) is None or not self._editor.text:
+            hint = cell("^f has turned the type check off.", "bold yellow")
+        elif isinstance(field, Line):
+            wanted = printable(describe(json.loads(self._form_of[1] or "{}")))
+            hint = cell("; ".join(filter(None, (f"Expected: {wanted}", field.reading()))))
+        elif field is self._editor and self._editor.text and (template := self._template) is not None:
+            source = "the template" if template.source == "state" else "the event"
+            when = f", {ago(template.at, self.now)} ago" if template.at else ""
+            name, beside = (
+                printable(template.taken_from),
+                len(f"{label} from {source} {when}   ✓ valid JSON    "),
+            )
+            remark = f"from {source} {self.fit_names([name], beside=beside)[name]}{when}"
+        elif field is self._editor and self._forms:
             wanted = printable("; or ".join(dict.fromkeys(map(describe_payload, self._forms))))
-            return cell(f"{label}, as JSON: {self.fit_text(wanted or 'leave it empty for none', rows=2)}")
-        source = "the template" if template.source == "state" else "the event"
-        when = f", {ago(template.at, self.now)} ago" if template.at else ""
-        name = self.fit_text(printable(template.taken_from))
-        return (f"{label}, as JSON, after {source} ", ""), (f"{name}{when}", "yellow")
+            hint = cell(f"Expected: {self.fit_text(wanted, rows=2)}")
+        elif field is self._editor and not self._editor.text:
+            remark = "as JSON; leave it empty for none"
+        verdict = "fits" if field is not self._editor else self._editor.text and "valid JSON"
+        self._field.describe(label, remark, "" if self.fault else verdict)
+        put(self._from, to_text(hint))
 
     # --- the name ----------------------------------------------------------------------------------------------------
 
@@ -321,17 +330,20 @@ class EmitDialog(ActionDialog):
             self._event_line.value = names[place % len(names)]
             self._event_line.cursor_position = len(self._event_line.value)
 
+    def hints(self) -> list[str]:
+        completes = self.selection is None and self._event_line.has_focus and self._awaited
+        return ["↑↓ choose", *super().hints()[1:]] if completes else super().hints()
+
     def draw_fields(self) -> None:
-        self.field_keys = "^t as JSON" if self._form_box.display else "^t another template"
-        self._from.update(lines([self._payload_label()]))
+        self.field_keys = "^t as JSON" if self._form_box.display else "^t template"
+        self._draw_payload()
         if self.selection is not None:
             return
-        # The input also needs its padding and a cell for the cursor.
-        self.make_room(cell_len(self._event_name) + 3)
+        self.make_room(cell_len(self._event_name) + _BESIDE_NAME_CELLS)
         names = [name for name in self._awaited if contains(name, self._event_name)]
         text = Text(no_wrap=True, overflow="ellipsis")
         if names and names != [self._event_name]:
-            text.append("awaited, ↓ chooses: ", FAINT)
+            text.append_text(to_text(fact("Awaited")))
             shown = self.fit_names(names[:_NAMES_SHOWN])
             text.append("  ".join(shown[name] for name in names[:_NAMES_SHOWN]), "cyan")
             if len(names) > _NAMES_SHOWN:
@@ -350,7 +362,7 @@ class EmitDialog(ActionDialog):
 
     def _preview_lines(self) -> list[Cell]:
         if not self.ready:
-            return [cell("Finding the runs that wait for this event …", FAINT)]
+            return [cell("Finding the tasks that wait for this event …", FAINT)]
         if (before := self._emitted) is not None:
             payload = json_line(before.payload, self.make_room() - 1)
             return [
@@ -361,31 +373,31 @@ class EmitDialog(ActionDialog):
                 cell("  Only the first emit counts, so emitting it again changes nothing.", "yellow"),
             ]
         shown, count, late = self._waiting()
-        warning = f"The event is too late for {plural(late, 'run')} whose deadline has passed."
+        warning = f"The event is too late for {plural(late, 'task')} whose deadline has passed."
         too_late = [cell(warning, "yellow")] if late else []
         if not count:
             return [
                 *too_late,
-                cell(f"No {'other ' if late else ''}run is waiting for this event.", "yellow"),
-                cell("A run that waits for this event later continues immediately.", FAINT),
+                cell(f"No {'other ' if late else ''}task is waiting for this event.", "yellow"),
+                cell("A task that waits for this event later continues immediately.", FAINT),
             ]
-        rest = [cell(f"  … and {number(count - len(shown))} more", FAINT)] if count > len(shown) else []
-        wakes = ("Wakes ", ""), (plural(count, "run"), "bold green"), (":", "")
-        return [wakes, *self._waiter_lines(shown), *rest, *too_late]
+        rest = [fact("", (f"… and {number(count - len(shown))} more", FAINT))] if count > len(shown) else []
+        return [*self._waiter_lines(shown), *rest, *too_late]
 
     def _waiter_lines(self, waiters: Sequence[Waiter]) -> list[Cell]:
-        """Return the lines that name each waiting run and its step. A step without room gets a line of its own."""
+        """Return a line for each waiting task, with the time that is left until it times out."""
         labels = [task_label(each) for each in waiters]
-        steps = [f"step {printable(each.step_name)}" for each in waiters]
-        beside = cell_len("  ◆  12345678")
-        needed = max(
-            (cell_len(f"{label}  {step}") for label, step in zip(labels, steps, strict=True)), default=0
-        )
-        room = self.make_room(needed + beside) - beside
-        gap, short = "  " if needed <= room else "\n    ", self.fit_names(steps, beside=len("    "))
+        ends = [
+            f" {short_id(each.task_id)}"
+            + (f", which times out in {countdown(each.timeout_at, self.now)}" if each.timeout_at else "")
+            for each in waiters
+        ]
+        beside = _BESIDE_NAME_CELLS + len(" 12345678")  # The time may wrap.
+        room = self.make_room(max(cell_len(str(label)) for label in labels) + beside) - beside
         return [
-            (("  ◆ ", "magenta"), (label, ""), (f" {short_id(waiter.task_id)}{gap}{short[step]}", FAINT))
-            for waiter, label, step in zip(waiters, cut_labels(labels, room), steps, strict=True)
+            fact("" if place else "Wakes", (name, ""), (space + detail, "cyan"), (end, FAINT))
+            for place, (label, end) in enumerate(zip(cut_labels(labels, room), ends, strict=True))
+            for name, space, detail in [label.partition(" ")]
         ]
 
 

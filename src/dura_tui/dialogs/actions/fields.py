@@ -7,23 +7,24 @@ import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from itertools import pairwise
-from typing import Any, ClassVar, Final, cast
+from itertools import pairwise, starmap
+from typing import Any, Final, cast
 
-from rich.cells import cell_len
-from textual.binding import Binding, BindingType
+from rich.cells import cell_len, set_cell_size
+from rich.text import Text
 from textual.containers import Horizontal, Vertical
 from textual.widget import Widget
 from textual.widgets import Input
 
+from dura.actions.action import Choice
 from dura.base.text.display import printable
 from dura.base.text.display_zone import as_typed
-from dura.monitor.format.cells import FAINT, cell
+from dura.monitor.format.cells import FAINT, Cell, cell
 from dura.monitor.format.print_tables import to_text
 from dura.values.json_schema import check_answer, describe, shown_answer, shown_choices
 from dura.values.parse_typed_input import fit_answer, read_answer
 from dura_tui.actions.json_payload import PayloadError, parse_payload
-from dura_tui.dialogs.dialog import Dialog, Menu, Paragraph
+from dura_tui.dialogs.dialog import Dialog, Frame, Menu, Paragraph
 from dura_tui.widgets.inputs import Entry, JsonEditor
 
 type Form = Mapping[str, Any]
@@ -31,6 +32,9 @@ type Form = Mapping[str, Any]
 _NAME_CELLS, _HINT_CELLS = 14, 28
 """The widths that the style sheet gives to the name and the hint of a row."""
 _MIN_INPUT_CELLS: Final = 16
+_LABEL_CELLS: Final = 8
+"""The width of a label such as `Reason`, which the style sheet gives to the class `term` too."""
+_MIN_CHOICE_CELLS: Final = 19
 
 
 class Fault(ValueError):  # noqa: N818
@@ -39,16 +43,16 @@ class Fault(ValueError):  # noqa: N818
     def __init__(self, text: str, field: Widget | None = None, style: str = "red") -> None:
         super().__init__(text)
         self.field, self.is_wrong = field, style == "red"
-        self.shown = cell(printable(f"✗ {text}" if self.is_wrong else text), style)
+        self.shown = cell(printable(f"✗ {text}" if self.is_wrong else text), style) if text else ()
 
 
 def field_for(form: Form, noun: str) -> Choices | Line | Rows | Json:
     """Return a list of choices, one line, a line for each field, or a JSON editor. `noun` names the value."""
     one = f"an {noun}" if noun[0] in "aeiou" else f"a {noun}"
     if form.get("type") == "boolean":
-        return YesOrNo()
+        return Choices([Choice("Yes", True), Choice("No", False)], f"Choose {one}.")
     if form.get("enum"):
-        return Choices(shown_choices(form), f"Choose {one}.")
+        return Choices([*starmap(Choice, shown_choices(form).items())], f"Choose {one}.")
     if form.get("type") == "object" and form.get("properties"):
         return Rows.of_form(form)
     is_json = not form.keys() & {"type", "anyOf", "oneOf", "const"} or {"object", "array"} & _types(form)
@@ -62,40 +66,78 @@ def _types(form: Form) -> set[str]:
     return {named} if isinstance(named, str) else {*named, *(each for part in parts for each in _types(part))}
 
 
-class Choices(Menu):
-    """A list of possible values. None is selected at first, so that Enter alone chooses nothing."""
+def fact(label: str, *pieces: tuple[str, str]) -> Cell:
+    """Return a line whose text begins in the same column as the inputs of `labelled`."""
+    return (label.ljust(_LABEL_CELLS + 2), FAINT), *pieces
 
-    def __init__(self, choices: Mapping[str, Any], missing: str) -> None:
-        super().__init__(*map(printable, choices), id="answers", marks=True)
-        self.names, self._values = [*map(printable, choices)], list(choices.values())
-        self.missing = missing
-        self.highlighted = None
+
+def labelled(label: str, line: Input) -> Horizontal:
+    """Return a row with a short label and an input."""
+    return Horizontal(Paragraph(label, classes="term"), line, classes="row", id=f"{line.id}-row")
+
+
+class Field(Frame):
+    """The frame around the input for a payload or a result. Its top border says whether the value is valid."""
+
+    def __init__(self, *inputs: Widget) -> None:
+        super().__init__(*inputs, classes="field")
+
+    def describe(self, label: str, remark: str = "", verdict: str = "") -> None:
+        """Show the label, and at the right a remark and, in green, why the value is accepted."""
+        note = Text("   ").join(
+            filter(None, (Text(remark, FAINT), Text(verdict and f"✓ {verdict}", "green")))
+        )
+        self.show_title(Text.assemble((label, "bold")), note)
+
+
+class Choices(Menu):
+    """A list of choices, each with its consequence. None is selected at first, so that no key decides by itself."""
+
+    DEFAULT_CSS = "Choices > .option-list--option { padding: 0 0 0 3; }"
+
+    def __init__(self, choices: Sequence[Choice], missing: str, *, id: str = "answers") -> None:  # noqa: A002
+        """`missing` is the fault while nothing is chosen."""
+        super().__init__(id=id)
+        self.choices, self._missing = choices, missing
+
+    def on_mount(self) -> None:
+        self.offer(self.choices)
+
+    def offer(self, choices: Sequence[Choice]) -> None:
+        """List these choices in two columns. The cursor stays in its place."""
+        self.choices, place = choices, self.highlighted
+        labels = [printable(choice.label) for choice in choices]
+        effects = [
+            Text(f"▲ {text}", "red") if choice.is_risky else Text(text, FAINT)
+            for choice in choices
+            for text in [printable(choice.consequence)]
+        ]
+        widest = max(map(len, effects), default=0)
+        beside = len(self.mark(is_selected=True)) + (widest and widest + len("  ")) + len(" ")
+        shown = cast("Dialog[Any]", self.screen).fit_names(labels, beside=beside)
+        width = max([_MIN_CHOICE_CELLS, *map(cell_len, shown.values())]) + len("  ")
+        self.set_options(
+            Text.assemble(set_cell_size(shown[label], width), effect) if effect else Text(shown[label])
+            for label, effect in zip(labels, effects, strict=True)
+        )
+        self.highlighted = place
+
+    def mark(self, *, is_selected: bool) -> str:
+        return "▌● " if is_selected else " ○ "
 
     @property
-    def chosen(self) -> str:
-        """The label of the selected choice, or "" if none is selected."""
-        return "" if self.highlighted is None else self.names[self.highlighted]
+    def chosen(self) -> Choice | None:
+        return None if self.highlighted is None else self.choices[self.highlighted]
+
+    def check_consume_key(self, key: str, character: str | None) -> bool:  # noqa: ARG002
+        """Keep `y` from confirming if it may be the first letter of another value, which the operator types."""
+        words = (each.label for each in self.choices if isinstance(each.value, str) and each != self.chosen)
+        return key == "y" and any(word.lower().startswith("y") for word in words)
 
     def parsed(self) -> Any:
-        if self.highlighted is None:
-            raise Fault(self.missing, self, FAINT)
-        return self._values[self.highlighted]
-
-
-class YesOrNo(Choices):
-    """The choices yes and no, which their first letters select."""
-
-    BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("y", "choose(0)", show=False),
-        Binding("n", "choose(1)", show=False),
-    ]
-
-    def __init__(self) -> None:
-        super().__init__({"yes": True, "no": False}, "Press y or n.")
-
-    def action_choose(self, place: int) -> None:
-        """Select "yes" (0) or "no" (1). The focus stays here, so that a second `y` does not confirm."""
-        self.highlighted = place
+        if self.chosen is None:
+            raise Fault(self._missing, self, FAINT)
+        return self.chosen.value
 
 
 class Json(JsonEditor):

@@ -73,14 +73,13 @@ class _NewTaskDialog(ActionDialog):
 
     def hints(self) -> list[str]:
         is_hidden = self.ready and not self._below.display
-        keys = [key for key in super().hints() if not (is_hidden and key == "tab more")]
-        return [*keys[:2], "tab options" if is_hidden else "", *keys[2:]]
+        return ["tab options" if is_hidden and key == "tab next field" else key for key in super().hints()]
 
 
 class SpawnDialog(_NewTaskDialog):
     """Asks for a task's name, then for its parameters."""
 
-    field_keys = "↓ ↑ move"
+    field_keys = "↑↓ move"
     _chosen_name: str | None = None
     """The name of the task to spawn, or None while the user is still typing it."""
 
@@ -122,12 +121,12 @@ class SpawnDialog(_NewTaskDialog):
         super().refit()
 
     def _list_names(self, highlighted: int | None) -> None:
-        known, shown = self._known or {}, self.fit_names(map(printable, self._offered))
+        known, shown = self._known or {}, self.fit_names(map(printable, self._offered), beside=1)
         self._names.clear_options()
         for name in self._offered:
             about = (printable(known[name].about), FAINT) if name in known else _UNREGISTERED
             line = Text.assemble(shown[printable(name)], "  ", about)
-            self.make_room(cell_len(line.plain.rstrip()))
+            self.make_room(cell_len(line.plain.rstrip()) + 1)
             self._names.add_option(line)
         self._names.highlighted = highlighted
 

@@ -7,7 +7,6 @@ from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final
 
 from textual.binding import Binding, BindingType
-from textual.containers import Horizontal
 from textual.widget import Widget
 
 from dura.actions.acknowledge import Acknowledge
@@ -31,11 +30,12 @@ from dura.values.json_schema import describe
 from dura.values.json_text import read_json
 from dura.values.parse_typed_input import describe_payload, fit_result, payload_objection
 from dura_tui.actions.bulk import BulkOrder
+from dura_tui.actions.registry import action_for
 from dura_tui.actions.selection import Selection, Target
-from dura_tui.dialogs.actions.answer import AnswerDialog, UndoQuestionDialog
+from dura_tui.dialogs.actions.answer import AnswerDialog, DoubtDialog, UndoQuestionDialog
 from dura_tui.dialogs.actions.confirm import ActionDialog
 from dura_tui.dialogs.actions.emit import EmitDialog
-from dura_tui.dialogs.actions.fields import Fault, Json, Line, Row, Rows
+from dura_tui.dialogs.actions.fields import Fault, Field, Json, Line, Row, Rows, labelled
 from dura_tui.dialogs.actions.spawn import RerunDialog, RerunFromStepDialog, SpawnDialog
 from dura_tui.dialogs.actions.state import DeleteDialog, EditDialog
 from dura_tui.dialogs.dialog import Paragraph, put
@@ -138,8 +138,7 @@ class _SendDialog(ActionDialog):
         self._kind, self._outlook = Paragraph(classes="label"), Paragraph()
         self._line = Line(str, "Type the message.", id="message", select_on_focus=False)
         self._topic = Entry(id="topic", compact=True)
-        topic = Horizontal(Paragraph("Topic", classes="name"), self._topic, classes="row", id="topic-row")
-        return self._kind, self._line, self.error, topic, self._outlook
+        return self._kind, self._line, self.error, labelled("Topic", self._topic), self._outlook
 
     def take_task(self, detail: TaskDetail) -> None:
         if self._detail is None and not self._topic.value:
@@ -180,7 +179,11 @@ class _ResultDialog(ActionDialog):
 
     def fields(self) -> Sequence[Widget]:
         self._editor = Json(id="result")
-        return Paragraph("Result, as JSON", classes="label"), self._editor, self.error
+        self._field = Field(self._editor)
+        return self._field, self.error
+
+    def draw_fields(self) -> None:
+        self._field.describe("Result, as JSON", verdict="" if self.fault else "valid")
 
     def take_task(self, detail: TaskDetail) -> None:
         """Update the target to the task's current run, since the task may be retried while the operator types.
@@ -308,10 +311,14 @@ _DIALOGS: Final[dict[str, type[ActionDialog]]] = {
 """The actions whose dialogs show more than their declarations. All others use `ActionDialog`."""
 
 
-def dialog_for(action: Action, subject: Target | Selection, **options: Any) -> ActionDialog:
-    """Create the dialog for an action. The arguments are passed on to `ActionDialog`."""
-    if action.name == "answer" and (isinstance(subject, Selection) or subject.undo_question):
-        return UndoQuestionDialog(action, subject, **options)
+def dialog_for(pressed: Action, subject: Target | Selection, **options: Any) -> ActionDialog:
+    """Create the dialog for the action whose key was pressed. The options are passed on to `ActionDialog`."""
+    action = action_for(pressed, subject)
+    if action.name == "answer":
+        if isinstance(subject, Selection) or subject.undo_question:
+            return UndoQuestionDialog(action, subject, resumes=pressed is not action, **options)
+        if subject.question is not None and subject.question.in_doubt:
+            return DoubtDialog(action, subject, **options)
     if action.name == "rerun" and isinstance(subject, Target) and subject.from_step is not None:
         return RerunFromStepDialog(action, subject, **options)
     return _DIALOGS.get(action.name, ActionDialog)(action, subject, **options)

@@ -566,14 +566,18 @@ def _resolve_doubt(run: Execution, step: StepCall) -> Stored | Wait | None:
     except Exception as error:  # noqa: BLE001 - the classes of the application check it
         why = error.about("it") if isinstance(error, Unfit) else in_one_line(error)
         run.change(once_steps.withdraw_question, step.name)
-        return waiting(asked_again(_question(step, doubt), why))
+        return waiting(asked_again(_question(step, doubt, refusal=why), why))
     run.doubted[step.name] = step, by
     return outcome
 
 
-def _question(step: StepCall, doubt: Doubt) -> str:
-    lines = [f"Did step {step.name!r} have its effect? It has no result: {doubt.error or _INTERRUPTED}"]
+def _question(step: StepCall, doubt: Doubt, refusal: str = "") -> str:
+    lines = [f"Did step {step.name!r} have its effect? It has no result."]
+    details: dict[str, object] = {"began_at": doubt.begun_at, "error": doubt.error or _INTERRUPTED}
+    if refusal:
+        details["refusal"] = refusal
     if doubt.was_abandoned:
+        details["may_be_executing"] = True
         lines.append("The call may still be executing, and have its effect later.")
     form: dict[str, Any]
     if step.codec.kinds == {NoneType}:
@@ -593,7 +597,7 @@ def _question(step: StepCall, doubt: Doubt) -> str:
         fields = "an object with " if result.get("properties") else ""
         lines.append(f'If it did, answer {{"result": X}}, where X is {fields}{describe(result)}.')
     lines.append(f'"{AGAIN}" calls it again, and "{FAIL}" lets it fail.')
-    asked = {"question": "\n".join(lines), "details": {"began_at": doubt.begun_at}, "form": form, "to": None}
+    asked = {"question": "\n".join(lines), "details": details, "form": form, "to": None}
     return about_call(asked, doubt.begun_at)
 
 
