@@ -1,7 +1,7 @@
 """The only path by which the monitor writes to a store. It checks permissions and names the actor.
 
 `Operator.why_read_only` covers `--read-only`, a store that this user may not write, and a file of dura 1.3.0.
-Keys, palette and mouse call `why_not` before they open a dialog, and `carry_out` checks again.
+Keys, finder and mouse call `why_not` before they open a dialog, and `carry_out` checks again.
 
 The equivalent `dura` commands name runs and claims instead of tasks, so that they do nothing if the task has
 changed since the screen showed it.

@@ -93,8 +93,6 @@ class Field(Frame):
 class Choices(Menu):
     """A list of choices, each with its consequence. None is selected at first, so that no key decides by itself."""
 
-    DEFAULT_CSS = "Choices > .option-list--option { padding: 0 0 0 3; }"
-
     def __init__(self, choices: Sequence[Choice], missing: str, *, id: str = "answers") -> None:  # noqa: A002
         """`missing` is the fault while nothing is chosen."""
         super().__init__(id=id)
