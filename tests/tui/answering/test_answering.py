@@ -10,28 +10,29 @@ from dura.cli import main
 from support.stores.claims import started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.harness import ask, go_to, running, says, text
 
 pytestmark = pytest.mark.sqlite
 
 FIELDS = {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}}
-SENDS, GOES_ON = "y answer", "enter next"
+SENDS, GOES_ON = f"{LIT}Answer", "enter next"
 
 WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
-    "yes or no": ({"type": "boolean"}, [("enter", "Press y or n."), ("y n", "Press n again"), ("enter", "Press y, or n twice")], False),
+    "yes or no": ({"type": "boolean"}, [("enter", "choose, then"), ("y n", "Press n again"), ("enter", "Press y, or n twice")], False),
     "choices": (
         {"enum": ["red", "yellow"]},
-        [("enter", "↓ ↑ choose"), ("down y", GOES_ON), ("enter", "Press y to answer red."),
+        [("enter", "↑↓ choose"), ("down y", GOES_ON), ("enter", "Press y to answer red."),
          ("down", GOES_ON), ("up enter r", GOES_ON), ("enter", SENDS)],
         "red",
     ),
     "line": ({"type": "integer"}, [("enter tab", "reason, for the audit"), ("enter 7", SENDS)], 7),
     "fields": (
         FIELDS | {"required": ["a"]},
-        [("enter enter", "a is required."), ("1 enter", SENDS), ("enter", "Press y to answer.")],
+        [("enter enter", "a is required."), ("1 enter", SENDS), ("enter", f"{LIT}Answer")],
         {"a": 1},
     ),
-    "defaults": (FIELDS, [("enter enter", "Press y to"), ("enter enter", "Press y to")], {}),
+    "defaults": (FIELDS, [("enter enter", LIT), ("enter enter", LIT)], {}),
     "json": ({}, [("[", "enter new line"), ("enter ]", GOES_ON), ("enter", SENDS)], []),
 }  # fmt: skip
 """By kind of form: the form, keys with the hint that follows them, and the answer that `y` then sends."""
@@ -70,7 +71,7 @@ async def test_a_question_keeps_its_lines_and_a_long_one_scrolls_above_its_form(
         await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "│    yes", "pgdn shows")
         assert "│  the end" not in text(pilot)
         await pilot.press("pagedown")
-        await says(pilot, "│  the end", "Press y or n.")
+        await says(pilot, "│  the end", "choose, then")
     assert main(["answer", str(path), task.task_id]) == 0
     assert capsys.readouterr().out.startswith(f"{question}\n")
     assert main(["questions", str(path)]) == 0

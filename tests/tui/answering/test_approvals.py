@@ -15,6 +15,7 @@ from support.stores.claims import at_once, claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 from tui.snapshots.scenes import wait
+from tui.support.button import LIT
 from tui.support.harness import (
     Screen,
     go_to,
@@ -76,7 +77,7 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", run)
         await pilot.press("e")
-        await says(pilot, "after the event approved:ord_1", '"by": <text>', "Wakes 1 run")
+        await says(pilot, "after the event approved:ord_1", '"by": <text>', "Wakes   ")
         await pilot.press("ctrl+t")
         await says(pilot, '"by": "ann"')
         await pilot.press("ctrl+t")
@@ -100,7 +101,7 @@ async def test_what_somebody_has_begun_to_write_no_template_replaces(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", run)
         await pilot.press("e")
-        await says(pilot, "Wakes 1 run")
+        await says(pilot, "Wakes   ")
         editor(pilot).text = "12"
         engine.set_state(namespace="templates", key="approved", value={"approved": None})
         await says(pilot, "template approved")
@@ -182,5 +183,5 @@ async def test_the_dialog_fits_where_there_is_little_room(
         await pilot.press("e")
         await until(pilot, lambda: editor(pilot).has_focus)
         await pilot.press(*"null", "tab", "tab")
-        await says(pilot, "Press y to emit.", "y emit")
+        await says(pilot, f"{LIT}Emit", f"{LIT}Emit")
         assert all(len(line) <= 40 for line in text(pilot).splitlines())

@@ -9,6 +9,7 @@ from monitor.lists.monitored import park
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
+from tui.support.button import LIT
 from tui.support.harness import monitor, running, says, text
 
 
@@ -33,7 +34,7 @@ async def test_a_run_that_waits_is_named_though_very_many_others_wait_for_other_
         await pilot.press("e")
         await says(pilot, "Give the event a name.")
         monitor(pilot).screen.query_one("#event", Input).value = "approved:229"
-        await says(pilot, "Wakes 1 run", last[-8:])
+        await says(pilot, "Wakes   ", last[-8:])
         await pilot.press("escape", "8", "slash", *"229", "enter")
         await says(pilot, "◆ awaited", last[-8:])
 
@@ -62,7 +63,7 @@ async def test_a_run_whose_deadline_is_past_is_not_said_to_be_woken(
         await pilot.press("e")
         await says(pilot, "Give the event a name.")
         monitor(pilot).screen.query_one("#event", Input).value = "approved"
-        await says(pilot, "Wakes 1 run", wakes[-8:], "too late for 2 runs whose deadline has passed")
+        await says(pilot, "Wakes   ", wakes[-8:], "too late for 2 runs whose deadline has passed")
         assert late[-8:] not in text(pilot)
     assert len(engine.emit_event(event_name="approved").woken) == 1
 
@@ -78,4 +79,4 @@ async def test_a_name_is_asked_about_only_once_its_waiters_were_looked_up(
         screen.query_one("#event", Input).value = "approved"
         screen.query_one("#payload").focus()
         await pilot.press("ctrl+t", "ctrl+s")
-        await says(pilot, "Press y to", "Wakes 1 run")
+        await says(pilot, LIT, "Wakes   ")

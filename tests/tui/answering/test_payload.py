@@ -30,6 +30,7 @@ from support.scenarios.odd_values import odd_value
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 from tui.snapshots.scenes import wait
+from tui.support.button import LIT
 from tui.support.harness import Screen, go_to, monitor, running, says, text, until
 
 TEXTS = st.one_of(
@@ -146,7 +147,7 @@ async def fill_in(pilot: Screen, *values: str) -> None:
     """Type into one gap after the other; ^s goes to the next."""
     for value in values:
         await pilot.press("ctrl+s")
-        assert "Press y to" not in text(pilot)
+        assert LIT not in text(pilot)
         await pilot.press(*value)
 
 
@@ -162,17 +163,17 @@ async def test_an_answer_is_sent_only_once_every_gap_is_filled(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", run)
         await pilot.press("e")
-        await says(pilot, "Wakes 1 run", "null is allowed")
+        await says(pilot, "Wakes   ", "null is allowed")
         await pilot.press("ctrl+s", "y", "ctrl+s")
         await says(pilot, "not JSON")
-        assert "Press y to" not in text(pilot)
+        assert LIT not in text(pilot)
         dialog = pilot.app.screen
         assert isinstance(dialog, ActionDialog)
         assert dialog.command() is None
         await pilot.press(*"true")
         await fill_in(pilot, '"bob"')
         await pilot.press("ctrl+s")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         await pilot.press("y")
         await says(pilot, "✓ emitted approved:2: woke 1 task")
     [payload] = payloads(path, "approved:2")
@@ -187,9 +188,9 @@ async def test_one_letter_fills_the_gap_for_true_or_false(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", run)
         await pilot.press("e")
-        await says(pilot, "Wakes 1 run", '"approved": <true or false>')
+        await says(pilot, "Wakes   ", '"approved": <true or false>')
         await pilot.press("f", "enter")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         await pilot.press("y")
         await says(pilot, "✓ emitted approved:2: woke 1 task")
     assert payloads(path, "approved:2") == ['{"approved": false}']

@@ -20,6 +20,7 @@ from support.processes.shells import split
 from support.scenarios import asking
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.harness import Screen, go_to, gone, monitor, running, says, table, text, until
 
 
@@ -67,7 +68,7 @@ async def test_yes_or_no_is_chosen_before_it_can_be_sent(sandbox: Sandbox, clock
         await open_question(pilot, path, "ship")
         await says(pilot, "Ship order o1?", "paid       ch_o1", "expires in 1h")
         await pilot.press("enter", "enter")
-        await says(pilot, "Press y or n.")
+        await says(pilot, "choose, then")
         await pilot.press("n", "enter")
         await says(pilot, "Press y, or n twice, to answer no.")
         await pilot.press("y")
@@ -82,7 +83,7 @@ async def test_yes_and_no_are_in_sight_on_the_smallest_screen(sandbox: Sandbox, 
     path, _ = asked(sandbox, asking.ship, "o1")
     async with running(path, clock, size=(40, 10)) as pilot:
         await open_question(pilot, path, "ship")
-        await says(pilot, "Ship order o1?", "paid       ch_o1", " yes     no ", "esc back")
+        await says(pilot, "Ship order o1?", "paid       ch_o1", " yes     no ", "esc close")
 
 
 async def test_a_form_has_a_line_for_each_field_with_its_default_and_error(
@@ -95,7 +96,7 @@ async def test_a_form_has_a_line_for_each_field_with_its_default_and_error(
         await pilot.press("tab", "x")
         await says(pilot, "✗ a whole number", "nights must be a whole number, not 'x'")
         await pilot.press("backspace", "3", "enter", "enter", *"Ritz", "ctrl+s")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         await pilot.press("y")
         await says(pilot, "✓ answered travel")
     sandbox.drain()
@@ -139,7 +140,7 @@ async def test_a_late_answer_is_refused_and_what_was_typed_stays(
     async with running(path, clock) as pilot:
         await open_question(pilot, path, "book")
         await pilot.press(*"Ritz", "ctrl+s")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         asking.app.engine.answer_question(task_id=handle.task_id, answer={"hotel": "Savoy"}, actor="ann")
         await pilot.press("y")
         await says(pilot, "ann has already answered", "Ritz")
@@ -180,7 +181,7 @@ async def test_cancel_asks_whether_steps_are_undone_first(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", handle.task_id)
         await pilot.press("c")
-        await says(pilot, "It already finished step 'charge'", "and then be cancelled", "↓ other ways")
+        await says(pilot, "It already finished step 'charge'", "and then be cancelled", "↑↓ choose")
         if not undone:
             await pilot.press("down", "ctrl+o")
             await until(pilot, lambda: "--no-undo" in pilot.app.clipboard)

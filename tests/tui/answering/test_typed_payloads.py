@@ -46,7 +46,7 @@ async def open_dialog(pilot: Screen, *words: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "shown", "keys", "result"),
     [
-        (bool, "Press y or n.", ["n", "enter"], "False"),
+        (bool, "choose, then", ["n", "enter"], "False"),
         (int, "Payload: a whole number", [*"12", "enter"], "12"),
         (
             Booking,
@@ -74,13 +74,13 @@ async def test_json_that_fits_no_waiting_task_is_only_emitted_by_force(
 ) -> None:
     path, _ = waiting(sandbox, bool)
     async with running(path, clock) as pilot:
-        await open_dialog(pilot, "Press y or n.")
+        await open_dialog(pilot, "choose, then")
         await pilot.press("ctrl+t", "enter")
         await until(
             pilot, lambda: "must be true or false, not null. Press ^f to emit it anyway" in in_dialog(pilot)
         )
         await pilot.press("ctrl+t")
-        await says(pilot, "Press y or n.")
+        await says(pilot, "choose, then")
         assert rows(path, "SELECT payload FROM events") == []
         await pilot.press("ctrl+f", *"[]", "enter")
         await says(pilot, "has turned the type check off")
@@ -105,10 +105,10 @@ async def test_the_form_follows_the_name_of_the_event(sandbox: Sandbox, clock: M
         await pilot.press("e")
         await says(pilot, "Give the event a name.")
         await pilot.press(*"go")
-        await says(pilot, "Press y or n.")
+        await says(pilot, "choose, then")
         await pilot.press("t")
         await says(pilot, "No run is waiting for this event.", "Payload, as JSON")
-        await gone(pilot, "Press y or n.")
+        await gone(pilot, "choose, then")
 
 
 async def test_several_types_are_named_and_one_of_them_is_enough(

@@ -19,6 +19,7 @@ from dura_tui.settings.view_registry import VIEW_SPECS
 from support.stores.clocks import ManualClock
 from support.stores.secret_store import SECRET, fill
 from support.stores.stores import Address, dump
+from tui.support.button import LIT
 from tui.support.harness import Screen, go_to, monitor, running, says, table, text, until, view
 
 pytestmark = pytest.mark.sqlite
@@ -145,7 +146,7 @@ async def test_what_is_hidden_is_a_gap_in_a_payload_to_begin_with(
         assert SECRET not in text(pilot)
         assert MARK not in pilot.app.screen.query_one("#payload", TextArea).text
         await pilot.press("ctrl+s", *"null", "ctrl+s")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         await pilot.press("y")
         await says(pilot, "✓ emitted login:2")
     payload = next(row[2] for row in dump(path)["events"] if row[1] == "login:2")
@@ -163,7 +164,7 @@ async def test_a_mark_that_was_copied_from_the_screen_cannot_be_emitted(
         pilot.app.screen.query_one("#payload", TextArea).text = f'{{"token": "{MARK}"}}'
         await says(pilot, "is a placeholder")
         await pilot.press("ctrl+s", "enter", "enter")
-        assert "Press y to" not in text(pilot)
+        assert LIT not in text(pilot)
     assert dump(path) == before
 
 
@@ -199,11 +200,11 @@ async def test_a_hidden_value_is_edited_only_once_its_marks_are_replaced(
         await says(pilot, '"token": "[hidden]"', "is a placeholder")
         assert SECRET not in text(pilot)
         await pilot.press("ctrl+s")
-        assert "Press y to" not in text(pilot)
+        assert LIT not in text(pilot)
         assert dump(path) == before
         pilot.app.screen.query_one("#value", TextArea).text = '{"token": "new", "limit": 5}'
         await pilot.press("ctrl+s")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         assert SECRET not in text(pilot)
         await pilot.press("y")
         await says(pilot, "✓ set stripe/account")

@@ -187,7 +187,7 @@ async def test_the_monitor_quits_as_other_programs_do_but_not_by_ctrl_c_in_a_dia
     engine.spawn_task(name="query", params=None)
     async with running(path, clock) as pilot:
         await pilot.press("v", "ctrl+c", "escape")
-        await gone(pilot, "esc back")
+        await gone(pilot, "esc close")
         assert pilot.app.return_code is None
         await pilot.press(*last)
         assert pilot.app.return_code == 0

@@ -148,8 +148,8 @@ def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Addres
             terminal.press(view.key)
             wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
         for keys, words in (
-            ("v", "esc back"),
-            ("?", "esc back"),
+            ("v", "esc close"),
+            ("?", "esc close"),
             ("/zq", "zq"),
             ("e", "Emit an event"),
             ("\x10", "Search"),

@@ -8,6 +8,7 @@ from itertools import pairwise
 from support.processes.waiting import wait_until
 from support.stores.stores import dump, rows
 from tui.snapshots.story import APPROVAL, CHUNKS, RETRY, TIMEOUT, Story
+from tui.support.button import LIT
 from tui.support.harness import caught_up, in_dialog, monitor, running, says, table, text, tick, until
 
 LEASES, SLEEPING, TASKS, STATE, QUEUES = "34572"
@@ -60,7 +61,7 @@ class Viewer:
             await self.pilot.press(keys[0])
             await until(self.pilot, lambda: all(each in in_dialog(self.pilot) for each in promises))
             await self.pilot.press(*keys[1:])
-            await says(self.pilot, "Press y to")
+            await says(self.pilot, LIT)
         await self.pilot.press("y")
 
     @contextmanager

@@ -6,6 +6,7 @@ from dura import Context, Dura, DurableEngine, GiveUp, Step, process_task
 from support.scenarios.asking_orders import Orders
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
+from tui.support.button import LIT
 from tui.support.harness import go_to, in_dialog, running, says
 
 
@@ -83,7 +84,7 @@ async def test_work_that_is_left_is_acknowledged_from_the_overview(
     async with running(path, clock) as pilot:
         await says(pilot, "left unfinished", "K acknowledge")
         await pilot.press("K")
-        await says(pilot, "1 task", "y acknowledge")
+        await says(pilot, "1 task", f"{LIT}Acknowledge")
         await pilot.press("y")
         await says(pilot, "✓ Acknowledged 1 ", "no alarm")
     assert not engine.acknowledge_task(task_id)

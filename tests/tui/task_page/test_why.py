@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from monitor.lists import running_shop
+from tui.support.button import LIT
 from tui.support.harness import gone, running, says, text, unbroken
 
 shop = running_shop.shop
@@ -23,7 +24,7 @@ async def test_one_key_leads_from_the_first_screen_to_the_line_that_hangs(shop, 
     async with running(path, clock, size=(80, 24)) as pilot:
         await says(pilot, "build  has hung for 20m at incidents.py", "this blocks 14 other tasks")
         await pilot.press("X")
-        await says(pilot, "build", "y release")
+        await says(pilot, "build", f"{LIT}Release")
         await pilot.press("escape", "enter")
         await says(pilot, "has been in step upload for 20m", "self.unstuck.wait(120)", "enter stack")
         await pilot.press("enter")

@@ -103,9 +103,9 @@ def test_drawing_differences_shows_what_drawing_everything_shows(engine: Durable
         terminal.press(view.key)
         wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
     terminal.press("v")
-    wait_until(lambda: "esc back" in terminal.shown().text)
+    wait_until(lambda: "esc close" in terminal.shown().text)
     terminal.press("\x1b")
-    wait_until(lambda: "esc back" not in terminal.shown().text)
+    wait_until(lambda: "esc close" not in terminal.shown().text)
     terminal.press("7")
     wait_until(lambda: "feeds" in terminal.shown().text)
     comes_to_write(terminal, looks, lambda written, _: written == b"")

@@ -15,6 +15,7 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.audit import audit_entries
 from support.stores.stores import Address
+from tui.support.button import LIT
 from tui.support.harness import PAUSES
 from tui.support.tmux import FOUND, Tmux
 
@@ -124,9 +125,9 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     terminal.press("4")
     terminal.says("approved:ord_1", "order")
     terminal.press("e")
-    terminal.says("Emit an event", "Wakes 1 run")
+    terminal.says("Emit an event", "Wakes   ")
     terminal.press("C-t", "C-s")
-    terminal.says("Press y to emit")
+    terminal.says(f"{LIT}Emit")
     time.sleep(PAUSES["_PAUSE_SECONDS"])  # On a slow machine, earlier keys may have given up waiting.
     terminal.press("y")
     terminal.says("✓ emitted approved:ord_1: woke 1 task")
@@ -139,9 +140,9 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     terminal.press("Down", "5", "/", "state:failed", "Enter")
     terminal.says("filter state:failed", "fragile", "1 to 1 of 1")
     terminal.press("R")
-    terminal.says("Requeue fragile?", "other ways")
+    terminal.says("Requeue fragile?", "↑↓ choose")
     terminal.press("Enter")
-    terminal.says("Press y to requeue")
+    terminal.says(f"{LIT}Requeue")
     time.sleep(PAUSES["_PAUSE_SECONDS"])  # On a slow machine, earlier keys may have given up waiting.
     terminal.press("y")
     terminal.says("✓ requeued fragile")

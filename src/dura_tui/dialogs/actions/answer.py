@@ -10,7 +10,6 @@ from datetime import datetime
 from typing import Any, Final
 
 from rich.cells import cell_len
-from rich.text import Text
 from textual import on
 from textual.containers import VerticalScroll
 from textual.widget import Widget
@@ -36,7 +35,7 @@ from dura_tui.dialogs.actions.confirm import ActionDialog
 from dura_tui.dialogs.actions.fields import Choices, Fault, Field, Json, Line, Rows, fact, field_for
 from dura_tui.dialogs.dialog import Paragraph
 
-_NEEDS_YOU: Final = Text.assemble(("? needs you", "yellow"))
+_NEEDS_YOU: Final = cell("? needs you", "yellow")
 
 _JSON_WIDTH: Final = 62
 """Maximum width, in terminal cells, up to which a JSON list or object is shown on one line."""

@@ -19,7 +19,7 @@ from textual.widgets import Input
 from dura.actions.action import Choice
 from dura.base.text.display import printable
 from dura.base.text.display_zone import as_typed
-from dura.monitor.format.cells import FAINT, Cell, cell
+from dura.monitor.format.cells import FAINT, Cell, cell, joined
 from dura.monitor.format.print_tables import to_text
 from dura.values.json_schema import check_answer, describe, shown_answer, shown_choices
 from dura.values.parse_typed_input import fit_answer, read_answer
@@ -84,10 +84,8 @@ class Field(Frame):
 
     def describe(self, label: str, remark: str = "", verdict: str = "") -> None:
         """Show the label, and at the right a remark and, in green, why the value is accepted."""
-        note = Text("   ").join(
-            filter(None, (Text(remark, FAINT), Text(verdict and f"✓ {verdict}", "green")))
-        )
-        self.show_title(Text.assemble((label, "bold")), note)
+        note = joined(cell(remark, FAINT), cell(verdict and f"✓ {verdict}", "green"))
+        self.show_title(cell(label, "bold"), note)
 
 
 class Choices(Menu):

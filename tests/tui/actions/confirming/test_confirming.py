@@ -16,6 +16,7 @@ from dura_tui.terminal import typeahead
 from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.clicking import click
 from tui.support.harness import (
     Screen,
@@ -141,7 +142,7 @@ async def test_a_held_letter_or_a_pasted_text_answers_no_question_and_confirms_n
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", shop.backed_off)
         await at_once(pilot, "w", "enter", *"delay")
-        await says(pilot, "Press y to wake.")
+        await says(pilot, f"{LIT}Wake")
         await pilot.press("escape")
         await go_to(pilot, "4", events[0])
         await pilot.press("i")
@@ -196,17 +197,17 @@ async def test_the_words_in_the_border_can_be_clicked_and_the_reason_appears_on_
         await go_to(pilot, "5", shop.backed_off)
         await pilot.press("w", "tab")
         await says(pilot, "reason, for the audit")
-        await click(pilot, "esc back")
+        await click(pilot, "esc close")
         await gone(pilot, "Wake sync_crm")
         await pilot.press("w")
         await tick(pilot, clock, 40)
         assert "The task wakes by itself in 50s" in in_dialog(pilot)
         assert "reason" not in in_dialog(pilot)
-        await click(pilot, "r reason")
+        await click(pilot, "tab next field")
         await pilot.press(*"why")
         await click(pilot, "enter next")
-        await says(pilot, "Press y to wake.")
-        await click(pilot, "y wake")
+        await says(pilot, f"{LIT}Wake")
+        await click(pilot, f"{LIT}Wake")
         await says(pilot, "✓ woke sync_crm")
     assert [entry["reason"] for entry in audit(path)] == ["why"]
 
@@ -222,7 +223,7 @@ async def test_a_bulk_action_without_refusals_closes_and_reports_in_the_status_l
         await pilot.press("asterisk", "R")
         await says(pilot, "Type 6", "6 cancelled tasks")
         await pilot.press("enter", "enter", "6", "enter", "enter")
-        await says(pilot, "Press y to requeue.")
+        await says(pilot, f"{LIT}Requeue")
         assert rows(path, "SELECT DISTINCT state FROM tasks") == [("cancelled",)]
         await pilot.press("y")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)

@@ -22,9 +22,9 @@ from tui.support.harness import (
 )
 
 OPENED = {
-    "answer": "Refund it?", "emit": "Wakes 1 run", "requeue": "keeping the finished", "set": "as JSON",
+    "answer": "Refund it?", "emit": "Wakes   ", "requeue": "keeping the finished", "set": "as JSON",
     "spawn": "Type the name", "rerun": "Parameters", "send": "Yours is kept", "set-result": "Result, as JSON",
-    "cancel": "esc keep it",
+    "cancel": "Cancel the task",
 }  # fmt: skip
 """What a dialog shows when it has read all that it needs."""
 
@@ -75,7 +75,7 @@ async def test_no_number_of_enter_presses_does_an_action_or_closes_its_dialog(pa
 
 async def press_enter_to_the_end(pilot, name):
     await pilot.press(ACTIONS[name].hotkey)
-    await says(pilot, OPENED.get(name, "esc back"))
+    await says(pilot, OPENED.get(name, "esc close"))
     dialog = pilot.app.screen
     assert isinstance(dialog, ActionDialog), name
     await pilot.press("enter", "enter", "enter")

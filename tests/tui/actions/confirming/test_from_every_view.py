@@ -46,7 +46,7 @@ async def test_an_event_is_emitted_only_if_its_run_still_waits(path, shop, engin
     async with running(path, clock) as pilot:
         await choose(pilot, path, place, shop.waiting)
         await pilot.press("e")
-        await says(pilot, "Wakes 1 run")
+        await says(pilot, "Wakes   ")
         await pilot.press("1", "ctrl+s")
         if is_late:
             engine.cancel_task(shop.waiting)
@@ -86,10 +86,10 @@ async def test_a_requeue_begins_again_from_the_chosen_step(path, shop, clock, pl
     async with running(path, clock) as pilot:
         await choose(pilot, path, place, shop.failed)
         await pilot.press("R")
-        await says(pilot, "↓ other ways")
+        await says(pilot, "↑↓ choose")
         assert ("1 cancelled task" in text(pilot)) == (place == "tasks/all")
         await pilot.press("down", "down")
-        await says(pilot, "▸ rerun from step parse")
+        await says(pilot, "● Rerun from parse")
         await confirm(pilot)
     kept = rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ?", shop.failed)
     assert (run_of(path, shop.failed)["state"], [name for (name,) in kept]) == ("pending", ["load"])
@@ -100,7 +100,7 @@ async def test_a_later_run_is_not_requeued(path, shop, engine, clock, place):
     async with running(path, clock) as pilot:
         await choose(pilot, path, place, shop.failed)
         await pilot.press("R")
-        await says(pilot, "↓ other ways")
+        await says(pilot, "↑↓ choose")
         engine.requeue_task(shop.failed)
         engine.cancel_task(shop.failed)
         before = run_of(path, shop.failed)

@@ -13,6 +13,7 @@ from support.processes.slow_reads import limit_parts_to
 from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.harness import (
     EVENT,
     Screen,
@@ -54,7 +55,7 @@ def stars(pilot: Screen) -> int:
 
 
 async def confirm(pilot: Screen, number: str) -> None:
-    await says(pilot, f"Type {number} to" if number else "r reason")
+    await says(pilot, f"Type {number} to" if number else "tab next field")
     await pilot.press(*number, "y")
     await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
 
@@ -311,8 +312,8 @@ async def test_a_dialog_about_none_offers_only_to_leave(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", many[0])
         await pilot.press("asterisk", "R")
-        await says(pilot, "This action applies to nothing in the selection.", "esc back")
-        for word in ("keep every finished step", "to continue", "reason", "y requeue"):
+        await says(pilot, "This action applies to nothing in the selection.", "esc close")
+        for word in ("keep every finished step", "to continue", "reason", f"{LIT}Requeue"):
             assert word not in text(pilot)
         await pilot.press("7", "enter")
         await says(pilot, "There is nothing to do.")

@@ -15,6 +15,7 @@ from dura_tui.actions.selection import Target
 from dura_tui.dialogs.actions import preview
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.clicking import click
 from tui.support.harness import (
     Screen,
@@ -158,7 +159,7 @@ async def test_a_key_right_after_the_warning_is_too_early_and_a_click_in_time_is
         await pilot.press("R", "y")
         await shows(pilot, "Nothing was done yet")
         monkeypatch.setattr(preview, "_NOTICE_SECONDS", 0.0)
-        await click(pilot, "y requeue")
+        await click(pilot, f"{LIT}Requeue")
         await says(pilot, "✓ requeued")
 
 
@@ -252,7 +253,7 @@ async def test_a_second_cancellation_can_give_up_the_undo_steps(orders: Shop, cl
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "5", task_id)
         await pilot.press("c", "down")
-        await shows(pilot, "▸ cancel now, without undo steps", "without running the undo step 'refund'")
+        await shows(pilot, "● Cancel now", "without running the undo step 'refund'")
         await pilot.press("y")
         await says(pilot, "✓ cancelled")
     orders.drain()
@@ -291,7 +292,7 @@ async def test_a_parent_that_is_requeued_alone_leaves_its_child_failed(orders, c
         await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await pilot.press("down")
-        await shows(pilot, "▸ resume without its children")
+        await shows(pilot, "● Resume without children")
         await pilot.press("y")
         await says(pilot, "✓ requeued")
     states = dict(rows(orders.path, "SELECT task_name, state FROM tasks"))
@@ -332,7 +333,7 @@ async def test_a_stale_plan_does_not_confirm_another_way(orders, clock, gate):
         await pilot.press("R")
         gate.clear()
         type_ahead(pilot, "down", "y")
-        await shows(pilot, "▸ rerun from step charge")
+        await shows(pilot, "● Rerun from charge")
         gate.set()
         await shows(pilot, "may run the finished step 'charge' again", "Nothing was done yet")
         await pilot.press("up")
@@ -346,9 +347,9 @@ async def test_a_chosen_step_that_is_gone_does_not_become_another_way(orders, cl
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "5", task_id)
         await pilot.press("R", "down")
-        await shows(pilot, "▸ rerun from step charge", "may run the finished step")
+        await shows(pilot, "● Rerun from charge", "may run the finished step")
         rows(orders.path, "DELETE FROM checkpoints WHERE checkpoint_name = 'charge'")
-        await shows(pilot, "▸ rerun from step charge", "✗ requeue refused")
+        await shows(pilot, "● Rerun from charge", "✗ requeue refused")
         await pilot.press("y")
     assert orders.states() == ["failed"]
 
@@ -465,4 +466,4 @@ async def test_a_replaced_task_is_refused_with_its_reason_before_y_is_asked_for(
         await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await shows(pilot, "requeue refused", replacement[-8:])
-        assert "y requeue" not in unbroken(pilot)
+        assert f"{LIT}Requeue" not in unbroken(pilot)

@@ -8,6 +8,7 @@ from dura import Context, Dura, GiveUp, Monitor, Step, process_task
 from dura.records import Want
 from support.stores.claims import started
 from support.stores.stores import rows
+from tui.support.button import LIT
 from tui.support.harness import ask, go_to, running, says
 
 pytestmark = pytest.mark.sqlite
@@ -38,7 +39,7 @@ async def test_a_parent_whose_child_cannot_come_back_can_be_requeued_without_it(
         await pilot.press("R")
         await says(pilot, "requeue refused")
         await pilot.press("down")
-        await says(pilot, "▸ resume without its children", "y requeue")
+        await says(pilot, "● Resume without children", f"{LIT}Requeue")
         await pilot.press("y")
         await says(pilot, "✓ requeued")
     assert dict(rows(path, "SELECT task_name, state FROM tasks")) == {"parent": "pending", "child": "failed"}

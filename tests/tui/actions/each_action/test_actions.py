@@ -11,6 +11,7 @@ from support.scenarios import stalled
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.harness import (
     EVENT,
     Shop,
@@ -48,7 +49,7 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
             pilot,
             "Emit an event",
             EVENT,
-            "Wakes 1 run",
+            "Wakes   ",
             f"charge_order ord_1 {shop.waiting[-8:]}",
             "step approval",
         )
@@ -57,20 +58,20 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
         editor.text = "[1,\n"
         await says(pilot, "✗ not JSON", "line 2, column 1")
         await pilot.press("ctrl+s")
-        assert "Press y to" not in text(pilot)
+        assert LIT not in text(pilot)
         await pilot.press("down", "2", "]", "ctrl+s")
-        await says(pilot, "Press y to", "[1,", "2]", "Wakes 1 run")
+        await says(pilot, LIT, "[1,", "2]", "Wakes   ")
         await pilot.press("enter")
-        await says(pilot, "Press y to emit.")
+        await says(pilot, f"{LIT}Emit")
         await pilot.press("ctrl+o")
         await until(pilot, lambda: "--payload=" in pilot.app.clipboard and "[1, 2]" in pilot.app.clipboard)
         await pilot.press("escape")
-        await gone(pilot, "Press y to")
+        await gone(pilot, LIT)
         assert (pilot.app.focused, editor.text) == (editor, "[1,\n2]")
         assert "Emit an event" in text(pilot)
         assert run_of(path, shop.waiting)["state"] == "sleeping"
         await pilot.press("ctrl+s")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         await pilot.press("y")
         await says(pilot, f"✓ emitted {EVENT}: woke 1 task")
         await until(pilot, lambda: f"event\0{EVENT}" in table(pilot).keys)
@@ -91,7 +92,7 @@ async def test_emit_completes_names_that_runs_wait_for(
         await type_over(pilot, "appr")
         await says(pilot, "awaited, ↓ chooses", EVENT)
         await pilot.press("down")
-        await says(pilot, "Wakes 1 run")
+        await says(pilot, "Wakes   ")
         await type_over(pilot, "nobody:waits")
         await says(pilot, "No run is waiting for this event.")
         await pilot.press("escape")
@@ -166,11 +167,11 @@ async def test_requeue_offers_which_steps_to_keep(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", shop.failed)
         await pilot.press("R")
-        await says(pilot, "Requeue import_catalog", "Requeues 1 task", "↓ other ways")
+        await says(pilot, "Requeue import_catalog", "Requeues 1 task", "↑↓ choose")
         await pilot.press(*["down"] * downs)
         await says(pilot, forecast)
         await pilot.press(*["2"] * (downs == 3), "enter")
-        await says(pilot, "Press y to", forecast)
+        await says(pilot, LIT, forecast)
         await pilot.press("r", *"fixed", "enter", "y")
         await says(pilot, "✓ requeued import_catalog", "it is pending", "○ ready")
     assert (run_of(path, shop.failed)["state"], run_of(path, shop.failed)["attempt"]) == ("pending", 2)
@@ -320,8 +321,8 @@ async def test_a_task_that_pauses_before_a_retry_is_requeued(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", shop.backed_off)
         await pilot.press("R")
-        await says(pilot, "The task retries now", "repeats no finished step", "y requeue")
-        assert "other ways" not in text(pilot)
+        await says(pilot, "The task retries now", "repeats no finished step", f"{LIT}Requeue")
+        assert "↑↓ choose" not in text(pilot)
         await pilot.press("y")
         await says(pilot, "✓ requeued sync_crm")
     assert run_of(path, shop.backed_off)["state"] == "pending"

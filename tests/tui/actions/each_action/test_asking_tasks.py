@@ -174,11 +174,11 @@ async def test_requeue_offers_to_undo_nothing_after_undo_failed(
         await says(pilot, "raise copy(self.bug)")
         await pilot.press("R")
         await says(pilot, "start from scratch under a new id")
-        assert "other ways" not in text(pilot)
+        assert "↑↓ choose" not in text(pilot)
         await pilot.press("escape")
         await go_to(pilot, "5", task_id)
         await pilot.press("R")
-        await says(pilot, "↓ other ways")
+        await says(pilot, "↑↓ choose")
         await pilot.press("down")
         await until(pilot, lambda: "It will resume, keeping the finished step" in in_dialog(pilot))
         assert "--no-undo" in monitor(pilot).screen.command()  # type: ignore[attr-defined]
@@ -192,7 +192,7 @@ async def test_a_group_resumes_after_undo_failed(orders: Orders, path: Address, 
     orders.run(2, TYPO, "hasty", at_once=True)
     async with running(path, clock) as pilot:
         await pilot.press("R")
-        await says(pilot, "↓ other ways")
+        await says(pilot, "↑↓ choose")
         await pilot.press("down")
         await confirm(pilot, 2)
     orders.drain()

@@ -12,6 +12,7 @@ from dura import DurableEngine
 from dura.base.store_address import is_server
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until
 from tui.support.stored import audit, run_of
 
@@ -59,7 +60,7 @@ async def edit(pilot: Screen, *, put: str, over: str = "") -> TextArea:
     await until(pilot, lambda: not editor.read_only)
     editor.text = editor.text.replace(over, put) if over else put
     await pilot.press("ctrl+s")
-    await says(pilot, "Press y to")
+    await says(pilot, LIT)
     return editor
 
 
@@ -141,7 +142,7 @@ async def test_values_are_selected_one_after_the_other_and_enter_goes_on(
         await pilot.press("E")
         await says(pilot, "written 1s ago")
         await pilot.press("7", "down", *"true", "enter")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         await pilot.press("y")
         await says(pilot, "✓ set feeds/cursor")
     assert engine.get_state(namespace="feeds", key="cursor") == {"page": 7, "paused": True}
@@ -202,7 +203,7 @@ async def test_what_was_typed_outlasts_a_refusal(
         monitor(pilot).main.action_act("requeue" if name == "many" else name)
         await until(pilot, lambda: len(pilot.app.screen_stack) == 2)
         if name == "emit":
-            await says(pilot, "Wakes 1 run")
+            await says(pilot, "Wakes   ")
             await pilot.press(*'"yes"', "ctrl+s")
         elif name == "requeue":
             await says(pilot, "keeping the finished")

@@ -99,7 +99,7 @@ async def test_a_group_of_undone_tasks_is_offered_no_steps_and_can_be_acknowledg
         await says(pilot, "1 failed task")
         await pilot.press("R")
         await says(pilot, "start from scratch under a new id")
-        assert "other ways" not in text(pilot)
+        assert "↑↓ choose" not in text(pilot)
         await pilot.press("escape", "K")
         await says(pilot, "1 task")
         assert "to continue" not in text(pilot)

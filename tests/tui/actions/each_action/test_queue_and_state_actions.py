@@ -10,6 +10,7 @@ from dura_tui.actions.selection import Target
 from dura_tui.actions.writer import Operator
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.harness import Screen, fill, go_to, gone, running, says, table, text, type_over, until
 from tui.support.stored import audit
 
@@ -50,10 +51,10 @@ async def test_a_value_is_edited_as_json_and_set_with_what_it_was(path: Address,
             editor.text = wrong
             await says(pilot, said)
             await pilot.press("ctrl+s")
-            assert "Press y to" not in text(pilot)
+            assert LIT not in text(pilot)
         editor.text = '{"page": 3}'
         await pilot.press("ctrl+s")
-        await says(pilot, "Press y to", 'holds   {"page": 12}', '{"page": 3}')
+        await says(pilot, LIT, 'holds   {"page": 12}', '{"page": 3}')
         await pilot.press("shift+tab", *"skip", "enter", "y")
         await says(pilot, "✓ set feeds/cursor")
     assert value(path, "cursor") == '{"page": 3}'
@@ -131,12 +132,12 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
     shop = fill(engine)
     async with running(path, clock, size=(40, 10)) as pilot:
         for place, keys, about, back in (
-            (("5", shop.waiting), "e", "Event name", "esc back"),
-            (("5", shop.failed), "R", "import_catalog", "esc back"),
-            (("5", shop.backed_off), "M", "sync_crm", "esc back"),
-            (("5", shop.failed), "C", "Removes", "esc back"),
-            (("5", shop.failed), "asterisk c", "all tasks", "esc keep"),
-            (("7", "namespace\0feeds"), "enter E", "feeds/cursor", "esc back"),
+            (("5", shop.waiting), "e", "Event name", "esc close"),
+            (("5", shop.failed), "R", "import_catalog", "esc close"),
+            (("5", shop.backed_off), "M", "sync_crm", "esc close"),
+            (("5", shop.failed), "C", "Removes", "esc close"),
+            (("5", shop.failed), "asterisk c", "all tasks", "esc close"),
+            (("7", "namespace\0feeds"), "enter E", "feeds/cursor", "esc close"),
         ):
             await go_to(pilot, *place)
             await pilot.press(*keys.split())

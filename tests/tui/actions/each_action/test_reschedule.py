@@ -11,6 +11,7 @@ from dura.base.clock import to_text
 from dura.records import Want
 from dura_tui.settings.config import parse
 from support.stores.stores import Address, dump, rows
+from tui.support.button import LIT
 from tui.support.harness import (
     Screen,
     fill,
@@ -133,8 +134,8 @@ async def test_a_time_is_refused_before_y_is_asked_for_so_that_the_priority_alon
         await pilot.press("M")
         await enter(pilot, "2h", "5")
         await says(pilot, "reschedule refused")
-        assert "y reschedule" not in text(pilot)
-        assert "Press y" not in text(pilot)
+        assert f"{LIT}Reschedule" not in text(pilot)
+        assert LIT not in text(pilot)
         assert typed(pilot) == ["2h", "5"]
         await pilot.press("escape", "shift+tab")
         await enter(pilot, "", "5")

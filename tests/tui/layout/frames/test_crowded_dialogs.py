@@ -37,13 +37,13 @@ async def test_a_bulk_requeue_shows_its_choices_below_long_errors(path, engine, 
         await shows(pilot, *always)
         for step in range(steps):
             await pilot.press("down")
-            await shows(pilot, f"▸ rerun from step render page {step}", *always)
+            await shows(pilot, f"● Rerun from render page {step}", *always)
         await pilot.press("down", "enter", "r")
-        await shows(pilot, "▸ start from scratch", *always)
+        await shows(pilot, "● Start from scratch", *always)
         await pilot.resize_terminal(200, 50)
-        await shows(pilot, "▸ start from scratch", "user unknown in the")
+        await shows(pilot, "● Start from scratch", "user unknown in the")
         await pilot.resize_terminal(80, 24)
-        await shows(pilot, "▸ start from scratch", *always)
+        await shows(pilot, "● Start from scratch", *always)
 
 
 @pytest.mark.parametrize(

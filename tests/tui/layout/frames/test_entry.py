@@ -11,6 +11,7 @@ from monitor.lists.monitored import park
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
+from tui.support.button import LIT
 from tui.support.harness import go_to, monitor, running, says, text, until
 
 pytestmark = pytest.mark.sqlite
@@ -34,10 +35,10 @@ async def test_event_name_in_the_dialog_is_drawn_harmless_and_emitted_as_it_is(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", f"awaited\0{EVIL}")
         await pilot.press("e")
-        await says(pilot, "Wakes 1 run")
+        await says(pilot, "Wakes   ")
         assert not set(HELD) & set(text(pilot))
         await pilot.press("ctrl+t", "ctrl+s")
-        await says(pilot, "Press y to")
+        await says(pilot, LIT)
         await pilot.press("y")
         await says(pilot, "woke 1 task")
         await until(pilot, lambda: engine.get_task(waiting).state == "pending")
@@ -63,7 +64,7 @@ async def test_pasted_lines_of_a_payload_are_all_kept(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", f"awaited\0{EVIL}")
         await pilot.press("e")
-        await says(pilot, "Wakes 1 run")
+        await says(pilot, "Wakes   ")
         payload = monitor(pilot).screen.query_one("#payload", TextArea)
         assert payload.has_focus
         payload.text = ""

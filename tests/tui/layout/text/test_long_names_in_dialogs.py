@@ -200,9 +200,9 @@ async def test_choices_and_payload_stay_visible_however_long_the_names_are(engin
     async with running(path, clock) as pilot:
         await pilot.press("6", "R", "down")
         await says(pilot, "resume, and keep", "start from scratch", "to continue")
-        check(pilot, row=r"rerun from step (\S+)", count=2)
+        check(pilot, row=r"Rerun from (\S+)", count=2)
         await pilot.resize_terminal(200, 50)
-        await says(pilot, *(f"rerun from step {name}" for name in names), f"{names[0]} number=")
+        await says(pilot, *(f"Rerun from {name}" for name in names), f"{names[0]} number=")
         await pilot.resize_terminal(80, 24)
         await leave(pilot)
         await pilot.press("4")

@@ -9,6 +9,7 @@ from support.processes.scheduling import scheduled
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
+from tui.support.button import LIT
 from tui.support.harness import go_to, monitor, running, says, table, text, until
 
 EVIL = "[b]x[/] [/no]\x1b[2J"
@@ -53,9 +54,9 @@ async def test_hostile_text_is_shown_as_it_is_in_every_view(
         await says(pilot, "[b]x[/]")
         await pilot.press("R")
         await pilot.press("down")
-        await says(pilot, f"rerun from step {SEEN}")
+        await says(pilot, f"Rerun from {SEEN}")
         await pilot.press("down", "enter")
-        await says(pilot, "Press y to requeue.", f"rerun from step {SEEN}")
+        await says(pilot, f"{LIT}Requeue", f"Rerun from {SEEN}")
         await pilot.press("escape", "escape", "enter")
         await until(pilot, lambda: f"step\0{EVIL}" in table(pilot).keys)
         table(pilot).move_to(f"step\0{EVIL}")
@@ -67,5 +68,5 @@ async def test_hostile_text_is_shown_as_it_is_in_every_view(
         await says(pilot, f"only a task that has not ended can be cancelled: {SEEN}")
         await go_to(pilot, "8", f"awaited\0{EVIL}")
         await pilot.press("e")
-        await says(pilot, "Emit an event", "Wakes 1 run", f"{SEEN} {waiting[-8:]}")
+        await says(pilot, "Emit an event", "Wakes   ", f"{SEEN} {waiting[-8:]}")
         assert monitor(pilot).trouble is None

@@ -8,6 +8,7 @@ from dura_tui.widgets.title_and_footer import tabs
 from support.processes.scheduling import scheduled
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
+from tui.support.button import LIT
 from tui.support.harness import go_to, running, says, table, until
 
 pytestmark = pytest.mark.server_screen
@@ -38,9 +39,9 @@ async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
             "0 2 * * * Europe/Berlin",
         )
         for key, question, then in (
-            ("z", "y pause", "‖ paused"),
-            ("Z", "y resume", "z pause"),
-            ("N", "y run", "pending 0s ago"),
+            ("z", f"{LIT}Pause", "‖ paused"),
+            ("Z", f"{LIT}Resume", "z pause"),
+            ("N", f"{LIT}Run", "pending 0s ago"),
         ):
             await pilot.press(key)
             await says(pilot, question)

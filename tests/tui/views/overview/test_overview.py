@@ -18,6 +18,7 @@ from support.stores.claims import started
 from support.stores.clocks import ManualClock
 from support.stores.series import living_pool, stopped_pool
 from support.stores.stores import Address
+from tui.support.button import LIT
 from tui.support.harness import (
     Screen,
     ask,
@@ -139,7 +140,7 @@ async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overvie
         await pilot.press("j")
         chosen = table(pilot).record.filter
         await pilot.press("f3")
-        await says(pilot, f"queue {chosen}", "y resume")
+        await says(pilot, f"queue {chosen}", f"{LIT}Resume")
         await pilot.press("y")
         await says(pilot, f"✓ resumed queue {chosen}")
 
@@ -167,7 +168,7 @@ async def test_requeueing_a_problem_leaves_acknowledged_failures_alone(
     async with running(path, clock) as pilot:
         await says(pilot, "R requeue")
         await pilot.press("K")
-        await says(pilot, "1 task", "y acknowledge")
+        await says(pilot, "1 task", f"{LIT}Acknowledge")
         await pilot.press("y")
         await says(pilot, "✓ Acknowledged 1 failure.")
     others = [fail(engine), fail(engine)]
@@ -199,7 +200,7 @@ async def test_a_remedy_for_tasks_that_must_be_chosen_leads_to_their_list(
         await pilot.press("enter")
         await says(pilot, "2 tasks failed 2d ago", "enter, then K acknowledge")
         await pilot.press("enter", "R")
-        await says(pilot, "failed with", "1 task", "y requeue")
+        await says(pilot, "failed with", "1 task", f"{LIT}Requeue")
 
 
 async def test_an_action_that_is_no_remedy_ignores_the_selected_problem(
