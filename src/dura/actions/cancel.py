@@ -102,7 +102,7 @@ class Cancel(PlannedRequest):
         if len(tasks) > len(plans):
             ways += [
                 Choice(
-                    f"{way.label}, but not the children",
+                    f"{way.label} (task only)",
                     {**way.value, "children": False},
                     "no undo; the children go on" if way.is_risky else "the children go on",
                     way.is_risky,

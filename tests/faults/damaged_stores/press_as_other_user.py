@@ -78,7 +78,7 @@ async def _drive(path: Path, clock: ManualClock, shop: Shop, views: tuple[str, .
         for number in views:
             await show(pilot, number, shop.running)
             offered += _offered(pilot)
-            pressed += await drive(pilot, number, shop, palette=False)
+            pressed += await drive(pilot, number, shop, finder=False)
         return {"pressed": pressed, "offered": offered, "tried": tried, "trouble": app.trouble}
 
 

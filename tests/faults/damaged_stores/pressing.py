@@ -89,14 +89,14 @@ async def show(pilot: Screen, number: str, task_id: str) -> None:
         await until(pilot, lambda: table(pilot).row_count > 0 or view(pilot).id == "schedules")
 
 
-async def drive(pilot: Screen, number: str, shop: Shop, *, palette: bool, rows: int = 1) -> int:
+async def drive(pilot: Screen, number: str, shop: Shop, *, finder: bool, rows: int = 1) -> int:
     """Press everything on one view. Returns how much that was.
 
     Args:
         pilot: The monitor.
         number: The view's key, or `detail`.
         shop: The tasks in its store.
-        palette: Whether to run every command of the palette too.
+        finder: Whether to run every command of the finder too.
         rows: On how many tasks, of different states, where the view is about tasks.
     """
     pressed = 0
@@ -106,14 +106,27 @@ async def drive(pilot: Screen, number: str, shop: Shop, *, palette: bool, rows: 
             await arrive(pilot, number, row or shop.running)
             await hit(pilot, key)
             pressed += 1 + await answer(pilot)
-        if palette:
-            for command in list(pilot.app.get_system_commands(pilot.app.screen)):
-                if command.title not in ("Quit", "Theme"):
-                    await arrive(pilot, number, row or shop.running)
-                    command.callback()
-                    await settle(pilot)
-                    pressed += 1 + await answer(pilot)
+        if finder:
+            for command in await found_commands(pilot):
+                await arrive(pilot, number, row or shop.running)
+                await run_from_finder(pilot, command)
+                pressed += 1 + await answer(pilot)
     return pressed
+
+
+async def found_commands(pilot: Screen) -> list[dialogs.Command]:
+    """Every command of the finder, but the one that ends the program."""
+    await hit(pilot, "ctrl+p")
+    finder = pilot.app.screen
+    assert isinstance(finder, dialogs.Finder)
+    await hit(pilot, "escape")
+    return [command for command in finder.commands if command.name != "Quit"]
+
+
+async def run_from_finder(pilot: Screen, command: dialogs.Command) -> None:
+    await hit(pilot, "ctrl+p")
+    pilot.app.screen.dismiss(command)
+    await settle(pilot)
 
 
 async def arrive(pilot: Screen, number: str, task_id: str) -> None:

@@ -16,17 +16,17 @@ from tui.support.harness import ask, go_to, running, says, text
 pytestmark = pytest.mark.sqlite
 
 FIELDS = {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}}
-SENDS, GOES_ON = f"{LIT}Answer", "enter next"
+SENDS, GOES_ON = f"{LIT}Answer", "enter, then"
 
 WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
-    "yes or no": ({"type": "boolean"}, [("enter", "choose, then"), ("y n", "Press n again"), ("enter", "Press y, or n twice")], False),
+    "yes or no": ({"type": "boolean"}, [("enter y", "choose, then"), ("down down", f"{SENDS} No"), ("enter", SENDS)], False),
     "choices": (
         {"enum": ["red", "yellow"]},
-        [("enter", "↑↓ choose"), ("down y", GOES_ON), ("enter", "Press y to answer red."),
-         ("down", GOES_ON), ("up enter r", GOES_ON), ("enter", SENDS)],
+        [("enter", "↑↓ choose"), ("down y", GOES_ON), ("enter", f"{SENDS} red"),
+         ("down", f"{SENDS} yellow"), ("up enter r", GOES_ON), ("enter", SENDS)],
         "red",
     ),
-    "line": ({"type": "integer"}, [("enter tab", "reason, for the audit"), ("enter 7", SENDS)], 7),
+    "line": ({"type": "integer"}, [("enter tab", "optional, for the audit"), ("enter 7", SENDS)], 7),
     "fields": (
         FIELDS | {"required": ["a"]},
         [("enter enter", "a is required."), ("1 enter", SENDS), ("enter", f"{LIT}Answer")],
@@ -68,7 +68,7 @@ async def test_a_question_keeps_its_lines_and_a_long_one_scrolls_above_its_form(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", event)
         await pilot.press("enter")
-        await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "│    yes", "pgdn shows")
+        await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "○ Yes", "pgdn shows")
         assert "│  the end" not in text(pilot)
         await pilot.press("pagedown")
         await says(pilot, "│  the end", "choose, then")

@@ -77,7 +77,7 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", run)
         await pilot.press("e")
-        await says(pilot, "after the event approved:ord_1", '"by": <text>', "Wakes   ")
+        await says(pilot, "from the event approved:ord_1", '"by": <text>', "Wakes   ")
         await pilot.press("ctrl+t")
         await says(pilot, '"by": "ann"')
         await pilot.press("ctrl+t")

@@ -63,7 +63,7 @@ async def test_a_run_whose_deadline_is_past_is_not_said_to_be_woken(
         await pilot.press("e")
         await says(pilot, "Give the event a name.")
         monitor(pilot).screen.query_one("#event", Input).value = "approved"
-        await says(pilot, "Wakes   ", wakes[-8:], "too late for 2 runs whose deadline has passed")
+        await says(pilot, "Wakes   ", wakes[-8:], "too late for 2 tasks whose deadline has passed")
         assert late[-8:] not in text(pilot)
     assert len(engine.emit_event(event_name="approved").woken) == 1
 

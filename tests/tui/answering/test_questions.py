@@ -69,8 +69,8 @@ async def test_yes_or_no_is_chosen_before_it_can_be_sent(sandbox: Sandbox, clock
         await says(pilot, "Ship order o1?", "paid       ch_o1", "expires in 1h")
         await pilot.press("enter", "enter")
         await says(pilot, "choose, then")
-        await pilot.press("n", "enter")
-        await says(pilot, "Press y, or n twice, to answer no.")
+        await pilot.press("down", "down")
+        await says(pilot, f"{LIT}Answer No")
         await pilot.press("y")
         await says(pilot, "✓ answered ship", ": no")
     sandbox.drain()
@@ -83,7 +83,7 @@ async def test_yes_and_no_are_in_sight_on_the_smallest_screen(sandbox: Sandbox, 
     path, _ = asked(sandbox, asking.ship, "o1")
     async with running(path, clock, size=(40, 10)) as pilot:
         await open_question(pilot, path, "ship")
-        await says(pilot, "Ship order o1?", "paid       ch_o1", " yes     no ", "esc close")
+        await says(pilot, "Ship order o1?", "paid       ch_o1", "○ Yes", "○ No", "esc close")
 
 
 async def test_a_form_has_a_line_for_each_field_with_its_default_and_error(

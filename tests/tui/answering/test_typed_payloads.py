@@ -46,15 +46,15 @@ async def open_dialog(pilot: Screen, *words: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "shown", "keys", "result"),
     [
-        (bool, "choose, then", ["n", "enter"], "False"),
-        (int, "Payload: a whole number", [*"12", "enter"], "12"),
+        (bool, "choose, then", ["down", "down"], "False"),
+        (int, "Expected: a whole number", [*"12", "enter"], "12"),
         (
             Booking,
             "hotel is required.",
             [*"Ritz", "enter", "3", "enter", "enter"],
             "Booking(hotel='Ritz', nights=3, late=False)",
         ),
-        (list[int], "as JSON: a list (whole number)", [*"[1]", "enter"], "[1]"),
+        (list[int], "Expected: a list (whole number)", [*"[1]", "enter"], "[1]"),
     ],
 )
 async def test_a_payload_is_typed_into_the_form_of_its_type(
@@ -107,7 +107,7 @@ async def test_the_form_follows_the_name_of_the_event(sandbox: Sandbox, clock: M
         await pilot.press(*"go")
         await says(pilot, "choose, then")
         await pilot.press("t")
-        await says(pilot, "No run is waiting for this event.", "Payload, as JSON")
+        await says(pilot, "No task is waiting for this event.", "as JSON")
         await gone(pilot, "choose, then")
 
 
@@ -116,7 +116,7 @@ async def test_several_types_are_named_and_one_of_them_is_enough(
 ) -> None:
     path, _ = waiting(sandbox, bool, str)
     async with running(path, clock) as pilot:
-        await open_dialog(pilot, "as JSON: true or false; or text")
+        await open_dialog(pilot, "Expected: true or false; or text")
         await pilot.press(*'"x"', "enter", "y")
         await says(pilot, "✓ emitted go: woke 2 tasks")
 

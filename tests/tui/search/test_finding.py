@@ -123,18 +123,17 @@ async def test_a_search_can_leave_the_earlier_filter_out(
         await until(pilot, lambda: len(names(pilot)) == 3)
         assert "search everywhere" not in text(pilot)
         await add_to_filter(pilot, "box-1")
-        await says(pilot, "filter queue:mail box-1", "A search everywhere")
+        await says(pilot, "filter queue:mail box-1", ": search everywhere")
         await add_to_filter(pilot, "box-2")
-        await pilot.press("A")
+        await pilot.press("colon", *"every", "enter")
         assert view(pilot).filter_now == "box-2"
         await type_filter(pilot, "queue:nowhere")
         await add_to_filter(pilot, "box-2")
-        await says(pilot, "Nothing matches the filter. A searches only")
-        await pilot.press("A")
+        await says(pilot, "Nothing matches the filter. : can search everywhere")
+        await pilot.press("colon", *"every", "enter")
         await until(pilot, lambda: len(names(pilot)) == 2)
         assert view(pilot).filter_now == "box-2"
-        await pilot.press("A")
-        await says(pilot, "the filter has no earlier terms to drop")
+        assert "search everywhere" not in text(pilot)
 
 
 async def test_a_search_from_the_overview_begins_without_the_last_filter(
@@ -363,7 +362,7 @@ async def test_a_list_that_is_not_whole_says_of_what_it_is_sorted(
 async def test_any_part_of_an_id_or_of_an_idempotency_key_leads_to_the_task(path, shop, clock):
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"zzz")
-        await says(pilot, "No task, view or state key matches.")
+        await says(pilot, "No action, view, task or state key matches.")
         await pilot.press("enter", "escape")
         assert monitor(pilot).main.shown == "overview"
         for part, task_id in ((shop.failed[-9:], shop.failed), ("rd_1", shop.waiting)):
@@ -375,12 +374,12 @@ async def test_any_part_of_an_id_or_of_an_idempotency_key_leads_to_the_task(path
 async def test_several_tasks_with_a_part_are_a_choice(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
         await pilot.press("colon", *shop.failed[:4])
-        await until(pilot, lambda: monitor(pilot).screen.query_one(OptionList).option_count == 8)
-        await says(pilot, "import_catalog", "charge_order", "enter open")
+        await until(pilot, lambda: monitor(pilot).screen.query_one(OptionList).option_count == 9)
+        await says(pilot, "import_catalog", "charge_order", "enter go")
         chosen = monitor(pilot).screen.query_one(OptionList)
         await pilot.press("down", "down", "up", "down")
-        assert chosen.highlighted == 2
-        wanted = chosen.get_option_at_index(2).id
+        assert chosen.highlighted == 3
+        wanted = chosen.get_option_at_index(3).id
         await pilot.press("enter")
         await until(pilot, lambda: monitor(pilot).main.shown == "detail")
         await until(pilot, lambda: view(pilot).snapshot and view(pilot).snapshot.task)  # type: ignore[union-attr]
@@ -429,7 +428,7 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
         await until(pilot, lambda: json.loads(kept.read_text())["filters"] == [])
 
 
-async def test_the_palette_shows_a_saved_filter_as_plain_text(
+async def test_the_finder_shows_a_saved_filter_as_plain_text(
     path: Address, shop: Shop, clock: ManualClock, kept: Path
 ) -> None:
     name, line = "[EU] $x [/b] \\[", 'error:"required [type=missing"'
@@ -439,10 +438,8 @@ async def test_the_palette_shows_a_saved_filter_as_plain_text(
     )
     async with running(path, clock) as pilot:
         await pilot.press("ctrl+p")
-        found = pilot.app.screen.query_one(OptionList)
-        await until(pilot, lambda: any(name in str(option.prompt) for option in found.options))
         await pilot.press(*"[EU")
-        await says(pilot, f"Filter: {name}", line)
+        await says(pilot, f"Filter: {name}", line[:24])
 
 
 async def test_the_same_name_again_is_asked_about(
@@ -480,22 +477,17 @@ async def test_a_damaged_file_is_reported_and_left_alone(
     assert kept.read_text() == '{"version": 1, "filters": ['
 
 
-async def test_the_palette_finds_saved_filters_and_the_jump(
+async def test_the_finder_finds_saved_filters(
     path: Address, shop: Shop, clock: ManualClock, kept: Path
 ) -> None:
     kept.parent.mkdir(parents=True)
     entry = {"name": "old [imports]", "view": "failures", "filter": "name:import_*", "sort": "-age"}
     kept.write_text(json.dumps({"version": 1, "filters": [entry]}))
     async with running(path, clock, size=(110, 30)) as pilot:
-        await pilot.press("ctrl+p", *"old imports")
+        await pilot.press("ctrl+p", *"old [imp")
         await says(pilot, "Filter: old [imports]", "name:import_*")
         await pilot.press("enter")
-        await pilot.pause()
-        if monitor(pilot).main.shown != "failures":
-            await pilot.press("enter")
         await says(pilot, "filter name:import_*", "sort -age")
-        await pilot.press("ctrl+p", *"jump")
-        await says(pilot, "Go to a task")
 
 
 # --- bookmarks --------------------------------------------------------------------------------------------------------

@@ -84,8 +84,8 @@ async def test_an_unfinished_term_keeps_the_previous_result(
         await pilot.press("tab")
         await pause(pilot)
         assert view(pilot).filter_now == "name:send_receipt send"
-        await pilot.press("enter", "A")
-        await says(pilot, "the filter has no earlier terms to drop")
+        await pilot.press("enter", "colon", *"everywhere")
+        await says(pilot, "No action, view, task or state key matches.")
 
 
 # --- the state --------------------------------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ async def test_a_state_key_is_found_without_knowing_its_namespace(path: Address,
         await pilot.press("escape")
         await says(pilot, "billing", "zones / last_sync")
         await pilot.press("1", "colon", *"curs")
-        await says(pilot, "state key    feeds / cursor", "state key    zones / cursor")
+        await says(pilot, "State", "feeds / cursor", "zones / cursor")
         await pilot.press("down", "enter")
         target = view(pilot).target()
         assert target is not None
@@ -154,15 +154,15 @@ def test_a_search_of_all_namespaces_is_bounded_and_still_finds_the_exact_key(
 # --- going to something -----------------------------------------------------------------------------------------------
 
 
-async def test_a_view_is_offered_but_a_task_that_matches_too_is_opened(
+async def test_a_view_comes_before_the_tasks_and_keys_that_match_too(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.spawn_task(name="audit", params=None)
     engine.set_state(namespace="feeds", key="audit", value=1)
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"audit")
-        await says(pilot, "view         Audit", "state key    feeds / audit")
-        await pilot.press("enter")
+        await says(pilot, "Audit", "feeds / audit")
+        await pilot.press("down", "enter")
         assert monitor(pilot).main.shown == "detail"
         await pilot.press("colon", *"lea", "enter")
         assert monitor(pilot).main.shown == "leases"
@@ -186,7 +186,7 @@ async def test_the_monitor_quits_as_other_programs_do_but_not_by_ctrl_c_in_a_dia
 ) -> None:
     engine.spawn_task(name="query", params=None)
     async with running(path, clock) as pilot:
-        await pilot.press("v", "ctrl+c", "escape")
+        await pilot.press("colon", "ctrl+c", "escape")
         await gone(pilot, "esc close")
         assert pilot.app.return_code is None
         await pilot.press(*last)

@@ -33,7 +33,7 @@ async def test_rows_show_the_parameters_that_differ_and_no_secret(
         view(pilot).set_filter("name=import_row")
         await says(pilot, "name=import_row is not a valid FIELD:VALUE term", "name takes a colon")
         await pilot.press("colon", "I", "M")
-        await says(pilot, "Go to", "import_row row=17")
+        await says(pilot, "Find", "import_row row=17")
 
 
 def fill_lists(engine: DurableEngine) -> None:

@@ -97,11 +97,11 @@ async def test_selected_rows_have_contrast_and_errors_have_the_red_of_the_theme(
         return colour.get_truecolor(OURS[theme][1])
 
     async with running(path, clock, settings=Settings(theme=theme)) as pilot:
-        await pilot.press("A")
-        assert {rgb(style.color) for style in styles("✗ cannot widen")} == {OURS[theme][1].ansi_colors[1]}
+        await pilot.press("d")
+        assert {rgb(style.color) for style in styles("✗ first open")} == {OURS[theme][1].ansi_colors[1]}
         for keys, words in (
-            (["v"], "problems, what is due"),
-            (["escape", "ctrl+p", *"ackno"], "Take a failed task"),
+            (["colon", *"overv"], "problems, queues"),
+            (["escape", "ctrl+p", *"ackno"], "no task under"),
         ):
             await pilot.press(*keys)
             await says(pilot, words)
@@ -148,11 +148,11 @@ def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Addres
             terminal.press(view.key)
             wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
         for keys, words in (
-            ("v", "esc close"),
+            (":", "esc close"),
             ("?", "esc close"),
             ("/zq", "zq"),
             ("e", "Emit an event"),
-            ("\x10", "Search"),
+            ("\x10", "enter go"),
         ):
             terminal.press(keys)
             wait_until(lambda words=words: words in terminal.shown().text)  # type: ignore[misc]

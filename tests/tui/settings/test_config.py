@@ -231,7 +231,7 @@ async def test_changed_keys_act_and_are_shown_everywhere(
         assert monitor(pilot).store.frozen
         await pilot.press("f1", "G")
         await says(pilot, "f1")
-        await pilot.press("escape", "v", "f4")
+        await pilot.press("escape", "f4")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert view(pilot).id == "tasks"
 

@@ -71,7 +71,7 @@ VIEWS: Final = (
 DIALOGS: Final = (
     Scene("emit", "e"),
     Scene("cleanup", "escape C"),
-    Scene("views", "escape v"),
+    Scene("finder", "escape colon"),
     Scene("jump", "escape colon 0 1 9 c a c"),
     Scene("sort", "escape 5 s"),
     Scene("saved", "escape f"),
@@ -94,7 +94,7 @@ DIALOGS: Final = (
 QUESTIONS: Final = (
     Scene("questions", "4"),
     Scene("question", "", "Refund", "enter"),
-    Scene("question-answered", "n enter"),
+    Scene("question-answered", "down down enter"),
     Scene("question-form", "escape escape", "hotel", "enter"),
     Scene("question-refused", "tab x"),
     Scene("detail-question", "escape t"),

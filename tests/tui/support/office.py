@@ -4,6 +4,7 @@ import re
 
 from dura import Context, Dura, WorkflowSuspended, process_task
 from dura.store.waits.waits import Wait, resolve_waits_or_park
+from dura_tui.dialogs.actions.progress import ProgressDialog
 from support.stores.stores import rows
 from tui.support.harness import caught_up, in_dialog, monitor, text, until
 
@@ -86,4 +87,5 @@ async def confirm(pilot, *, payload=False):
 
 
 def _has_report(pilot):
-    return "esc close" in text(pilot) or (pilot.app.screen.query(".box") and "✗" in in_dialog(pilot))
+    is_report = isinstance(pilot.app.screen, ProgressDialog) and "esc close" in text(pilot)
+    return is_report or (pilot.app.screen.query(".box") and "✗" in in_dialog(pilot))

@@ -26,7 +26,7 @@ IGNORED = "Keys were ignored"
 MOVES = ["", "", "", "j", "j j", "down", "down", "down down", "j down", "down down k"]
 CANCELS = ["c y", "c esc", "c n", "space space c 2 y"]
 PHRASES = {
-    "approvals": ["enter y y", "enter n n", "i y y", "enter esc", *CANCELS],
+    "approvals": ["enter down y", "enter down down y", "i down y", "enter esc", *CANCELS],
     "sleeping": ["e 1 enter y", "e 2 enter y", "e esc", "c y", *CANCELS],
     "tasks": ["R y", "R y", "R esc", "space space R 2 y"],
 }
@@ -91,7 +91,7 @@ async def writes(pilot, store):
 @pytest.mark.parametrize("seed", usual_or_new(range(3)))
 async def test_fast_keys_make_the_first_writes_of_slow_ones(desk, keyboard, seed, count):
     dice, view = Random(seed), list(PHRASES)[seed % 3]
-    writing = [each for each in PHRASES[view] if each.endswith(("y", "n n"))]
+    writing = [each for each in PHRASES[view] if each.endswith("y")]
     keys = dice.choice(writing).split()
     for phrases in (PHRASES[view], PHRASES[view], writing):
         move, phrase = dice.choice(MOVES), dice.choice(phrases)
@@ -132,7 +132,7 @@ async def test_fast_keys_make_the_first_writes_of_slow_ones(desk, keyboard, seed
         ("sleeping", "c y y y down c y", 0, "100, 102"),
         (
             "approvals",
-            "enter y y enter n n enter y y",
+            "enter down y enter down down y enter down y",
             0.15,
             "1, 100, 0, 101, 1, 102",
         ),
@@ -152,7 +152,7 @@ async def test_keys_wait_for_a_slow_write(desk, keyboard, view, keys, gap, expec
     ("view", "keymap", "keys", "expected"),
     [
         ("sleeping", {}, "e 1 enter y e t r u e enter y c y", "1, 100, true, 101, 102"),
-        ("approvals", {}, "i y y j i n n G c y", "1, 100, 0, 102, 111"),
+        ("approvals", {}, "i down y j i down down y G c y", "1, 100, 0, 102, 111"),
         ("sleeping", {"down": ["comma"], "cancel": ["d"]}, "d y d y , d y", "100, 101, 103"),
     ],
 )

@@ -24,7 +24,7 @@ async def test_a_request_for_data_is_ignored_while_the_monitor_closes(path, engi
 
 
 @pytest.mark.parametrize(
-    ("key", "part"), [*((key, Dialog) for key in (*"RKOiv", "colon")), ("R", Box), ("i", Box)]
+    ("key", "part"), [*((key, Dialog) for key in (*"RKOis", "colon")), ("R", Box), ("i", Box)]
 )
 async def test_the_monitor_can_end_while_a_dialog_opens(path, engine, clock, monkeypatch, key, part):
     failed = fail_in_step(engine, path, finished="load", failed="parse")

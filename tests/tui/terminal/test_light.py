@@ -102,7 +102,7 @@ def test_drawing_differences_shows_what_drawing_everything_shows(engine: Durable
     for view in (*VIEW_SPECS, *reversed(VIEW_SPECS)):
         terminal.press(view.key)
         wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
-    terminal.press("v")
+    terminal.press(":")
     wait_until(lambda: "esc close" in terminal.shown().text)
     terminal.press("\x1b")
     wait_until(lambda: "esc close" not in terminal.shown().text)

@@ -158,7 +158,7 @@ class DoubtDialog(AnswerDialog):
             Choice("No, call it again", AGAIN, f"calls {step} a second time", is_risky=True),
             Choice("No, give up", FAIL, f"lets {step} fail"),
         ]
-        self._choice, self._answer = Choices(choices, "", id="verdict"), field_for(form, "result")
+        self._choice, self._answer = Choices(choices, id="verdict"), field_for(form, "result")
         self._field = Field(self._answer)
         self._asked.display = self._field.display = False
         return self._choice, self._field

@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from threading import Thread
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, cast
 
 from rich.cells import cell_len
 from rich.text import Text
@@ -134,14 +134,15 @@ class ActionDialog(Dialog[bool]):
         self.error = Paragraph()
         """The widget that shows `fault`. A subclass includes it in its `fields`."""
         self.plan = PlanView(self.store, self._take_plans, only_warnings=self.shows_only_warnings)
-        self.menu = Choices((), "", id="ways")
+        self.menu = Choices((), id="ways")
         self._facts, self._notes = Paragraph(id="facts"), Paragraph(id="notes")
         self._rows = Rows([self._row(option) for option in action.options if option.label])
         self._fields = (*self.fields(), self.menu)
         self._reason = Entry(placeholder="optional, for the audit", id="reason", compact=True)
         self._count = Entry(id="count", compact=True, select_on_focus=False, is_number=True)
         self._count_label = Paragraph(classes="word")
-        self._button = Paragraph(id="button")
+        self._reason_row = labelled("Reason", self._reason)
+        self._button = _Button(id="button")
         self.menu.display = False
 
     # --- what a subclass may change ----------------------------------------------------------------------------------
@@ -290,7 +291,7 @@ class ActionDialog(Dialog[bool]):
         """Yield the facts and the fields, and then the plan, the reason and the button, which do not scroll."""
         yield self._facts
         yield from self._fields
-        with Vertical(self.plan, labelled("Reason", self._reason), self._notes, classes="below"):
+        with Vertical(self.plan, self._reason_row, self._notes, classes="below"):
             yield Horizontal(self._count_label, self._count, self._button, classes="row", id="last-row")
 
     def on_mount(self) -> None:
@@ -332,7 +333,7 @@ class ActionDialog(Dialog[bool]):
         self._is_harmless = all(map(self.act.request.is_harmless, self.targets))
         if not self.targets:
             self.set_focus(None)
-            for field in self._fields:
+            for field in (*self._fields, self._reason_row):
                 field.display = False
         elif self.focused is None and not self.stake:
             self.focus_first()
@@ -709,12 +710,6 @@ class ActionDialog(Dialog[bool]):
 
     # --- doing it ----------------------------------------------------------------------------------------------------
 
-    @on(Click, "#button")
-    def _press_button(self, event: Click) -> None:
-        """Confirm, unless this is the second click of a double click, whose first may have chosen something."""
-        if event.chain == 1:
-            self.action_yes()
-
     def action_yes(self) -> None:
         """Carry the action out. If an input is invalid or the number was not typed, go to that input."""
         if self._acting:
@@ -811,3 +806,10 @@ class ActionDialog(Dialog[bool]):
             elif key.group == "Views":
                 names += (name for name in app.keymap.keys(key) if len(name) > 1 or not name.islower())
         app.burst.expect_commands(names)
+
+
+class _Button(Paragraph):
+    def on_click(self, event: Click) -> None:
+        """Confirm, unless this is the second click of a double click, whose first may have chosen something."""
+        if event.style.reverse and event.chain == 1:
+            cast("ActionDialog", self.screen).action_yes()

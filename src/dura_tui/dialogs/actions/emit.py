@@ -110,7 +110,8 @@ class EmitDialog(ActionDialog):
 
     def notes(self) -> list[Cell]:
         """Warn that an event is final. Name the events again if a long payload has pushed them out of sight."""
-        notes = super().notes() or [cell("▲ An event cannot be changed once it is emitted.", "yellow")]
+        final = [cell("▲ An event cannot be changed once it is emitted.", "yellow")] if self.targets else []
+        notes = super().notes() or final
         if not (self.found and self.box.max_scroll_y and self.focused is None):
             return notes
         named = [*self._race, *self._named] if self.selection else self._emits([self._event_name])

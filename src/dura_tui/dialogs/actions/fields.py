@@ -19,13 +19,14 @@ from textual.widgets import Input
 from dura.actions.action import Choice
 from dura.base.text.display import printable
 from dura.base.text.display_zone import as_typed
-from dura.monitor.format.cells import FAINT, Cell, cell, joined
+from dura.monitor.format.cells import FAINT, Cell, cell
 from dura.monitor.format.print_tables import to_text
 from dura.values.json_schema import check_answer, describe, shown_answer, shown_choices
 from dura.values.parse_typed_input import fit_answer, read_answer
 from dura_tui.actions.json_payload import PayloadError, parse_payload
 from dura_tui.dialogs.dialog import Dialog, Frame, Menu, Paragraph
 from dura_tui.widgets.inputs import Entry, JsonEditor
+from dura_tui.widgets.live_table import joined
 
 type Form = Mapping[str, Any]
 
@@ -50,9 +51,9 @@ def field_for(form: Form, noun: str) -> Choices | Line | Rows | Json:
     """Return a list of choices, one line, a line for each field, or a JSON editor. `noun` names the value."""
     one = f"an {noun}" if noun[0] in "aeiou" else f"a {noun}"
     if form.get("type") == "boolean":
-        return Choices([Choice("Yes", True), Choice("No", False)], f"Choose {one}.")
+        return Choices([Choice("Yes", True), Choice("No", False)])
     if form.get("enum"):
-        return Choices([*starmap(Choice, shown_choices(form).items())], f"Choose {one}.")
+        return Choices([*starmap(Choice, shown_choices(form).items())])
     if form.get("type") == "object" and form.get("properties"):
         return Rows.of_form(form)
     is_json = not form.keys() & {"type", "anyOf", "oneOf", "const"} or {"object", "array"} & _types(form)
@@ -84,17 +85,16 @@ class Field(Frame):
 
     def describe(self, label: str, remark: str = "", verdict: str = "") -> None:
         """Show the label, and at the right a remark and, in green, why the value is accepted."""
-        note = joined(cell(remark, FAINT), cell(verdict and f"✓ {verdict}", "green"))
+        note = joined(cell(remark, FAINT) if remark else (), cell(f"✓ {verdict}", "green") if verdict else ())
         self.show_title(cell(label, "bold"), note)
 
 
 class Choices(Menu):
     """A list of choices, each with its consequence. None is selected at first, so that no key decides by itself."""
 
-    def __init__(self, choices: Sequence[Choice], missing: str, *, id: str = "answers") -> None:  # noqa: A002
-        """`missing` is the fault while nothing is chosen."""
+    def __init__(self, choices: Sequence[Choice], *, id: str = "answers") -> None:  # noqa: A002
         super().__init__(id=id)
-        self.choices, self._missing = choices, missing
+        self.choices = choices
 
     def on_mount(self) -> None:
         self.offer(self.choices)
@@ -132,7 +132,7 @@ class Choices(Menu):
 
     def parsed(self) -> Any:
         if self.chosen is None:
-            raise Fault(self._missing, self, FAINT)
+            raise Fault("", self, FAINT)  # The button says what is missing.
         return self.chosen.value
 
 

@@ -101,7 +101,8 @@ def test_an_exception_asks_one_question_that_names_the_step_and_the_error(sandbo
     sandbox.advance(days=400)
     assert (question_of(app), done) == (first, ["charge"])
     assert first.step == "charge"
-    assert first.question.startswith("Did step 'charge' have its effect? It has no result: TimeoutError: no")
+    assert first.question.startswith("Did step 'charge' have its effect? It has no result.")
+    assert first.details["error"] == "TimeoutError: no answer"
 
 
 def test_a_given_result_is_the_steps_only_outcome(app, doubted, done):
@@ -223,12 +224,14 @@ def test_the_question_after_a_timeout_warns_of_the_call_that_still_executes(path
     with closing(app.engine), app.workers(1):
         handle = order.spawn()
         wait_until(app.engine.open_questions)
-        asked = question_of(app).question
+        asked = question_of(app)
         release.set()
         wait_until(lambda: rows(path, "SELECT abandoned FROM dura_calls WHERE step_name != ''") == [(0,)])
         app.answer(handle, "done")
         handle.result()
-    assert ("StepTimeout" in asked, "may still be executing" in asked, done) == (True, True, ["charge"])
+    assert "StepTimeout" in asked.details["error"]
+    assert "may still be executing" in asked.question
+    assert (asked.details["may_be_executing"], done) == (True, ["charge"])
 
 
 def test_a_hook_that_fails_before_the_call_leaves_no_doubt(sandbox, deploy, done):

@@ -42,7 +42,7 @@ async def test_read_only_no_key_or_button_changes_the_store(
     async with running(path, clock, read_only=True) as pilot:
         await says(pilot, "READ-ONLY")
         await show(pilot, number, shop.running)
-        pressed = await drive(pilot, number, shop, palette=SOAK, rows=3 if SOAK else 1)
+        pressed = await drive(pilot, number, shop, finder=SOAK, rows=3 if SOAK else 1)
         assert monitor(pilot).trouble is None
     assert files(path) == before
     count("keys, commands and buttons pressed with --read-only", pressed)

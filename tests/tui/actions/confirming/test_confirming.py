@@ -8,7 +8,6 @@ from rich.segment import Segment
 from rich.style import Style
 from textual.events import Key
 from textual.widget import Widget
-from textual.widgets import OptionList
 
 from dura import DurableEngine
 from dura_tui.settings.theme import OURS
@@ -33,7 +32,6 @@ from tui.support.harness import (
     tick,
     until,
 )
-from tui.support.settling import LONGEST
 from tui.support.stored import audit, run_of
 
 pytestmark = pytest.mark.sqlite
@@ -69,12 +67,12 @@ def contrast(style: Style | None) -> float:
     return max(brightness) / min(brightness)
 
 
-async def test_the_same_letter_twice_answers_and_so_do_the_sequences_with_enter(
+async def test_yes_or_no_is_chosen_with_the_arrows_and_confirmed_with_y(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     ways = {
-        "y y": True, "n n": False, "n y y": True, "y n n": False, "down y y": True,
-        "y enter y": True, "n enter y": False, "n enter n n": False, "n ctrl+s y": False, "n tab tab y": False,
+        "down y": True, "down down y": False, "up y": False, "y y down y": True,
+        "down enter y": True, "down down ctrl+s y": False, "down down tab tab y": False,
     }  # fmt: skip
     events = {keys: question(engine) for keys in ways}
     async with running(path, clock) as pilot:
@@ -87,23 +85,29 @@ async def test_the_same_letter_twice_answers_and_so_do_the_sequences_with_enter(
             assert answers(path, event) == [ways[keys]], keys
 
 
-async def test_a_question_is_its_heading_and_a_text_with_a_double_letter_does_not_answer_it(
-    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+async def test_a_question_shows_its_details_and_is_answered_with_the_mouse(
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     event = question(engine, timeout=50, details={"amount": 1200, "reason": "damaged"})
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", event)
         await pilot.press("i")
-        await says(pilot, f"╭─ {REFUND} ─", "│  amount   1200", "│  reason   damaged", "expires in 50s")
+        await says(
+            pilot,
+            "╭─ refund ─",
+            "? needs you ─╮",
+            REFUND,
+            "│  amount   1200",
+            "│  reason   damaged",
+            "expires in 50s",
+        )
         await tick(pilot, clock, 8)
         assert "expires in 42s" in in_dialog(pilot)
-        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", LONGEST)
-        await pilot.press(*"cannot")
-        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 0.0)
-        await click(pilot, "n no", times=2)
-        await says(pilot, "▸ no", "Press n again to answer no.", "╰─ y yes · n no · r reason · esc back ─")
+        await click(pilot, "y  Answer")
+        await click(pilot, "○ No", times=2)
+        await says(pilot, "● No", f"{LIT}Answer No")
         assert answers(path, event) == []
-        await click(pilot, "n no")
+        await click(pilot, "y  Answer No")
         assert answers(path, event) == [False]
 
 
@@ -118,9 +122,8 @@ async def test_a_question_says_that_it_is_no_longer_open_and_takes_no_answer(
         assert "no longer open" not in in_dialog(pilot)
         engine.answer_question(task_id=task.task_id, answer=True, actor="ann")
         await says(pilot, "this question is no longer open")
-        assert "Press" not in in_dialog(pilot)
-        await pilot.press("n", "n")
-        assert "y yes" not in text(pilot)
+        await pilot.press("down", "down", "y")
+        assert "y  Answer" not in text(pilot)
     assert answers(path, event) == [True]
 
 
@@ -145,11 +148,12 @@ async def test_a_held_letter_or_a_pasted_text_answers_no_question_and_confirms_n
         await says(pilot, f"{LIT}Wake")
         await pilot.press("escape")
         await go_to(pilot, "4", events[0])
-        await pilot.press("i")
         for pasted in ("lynn", "nnnnn", "yyyy", "nanny", "y"):
+            if len(pilot.app.screen_stack) == 1:
+                await pilot.press("i")
             await at_once(pilot, *pasted)
             assert audit(path) == [], pasted
-        await at_once(pilot, *"nn")
+        await at_once(pilot, "down", "down", "y")
     assert [answers(path, event) for event in events] == [[False], []]
 
 
@@ -173,7 +177,7 @@ async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", task.run_id)
         await pilot.press("x")
-        await says(pilot, "╭─ Extend the lease of export orders ─", "╰─ y extend · esc back · tab more ─")
+        await says(pilot, "╭─ Extend the lease of export orders ─", f"{LIT}Extend")
         assert "The lease expires in 20s unless renewed" in in_dialog(pilot)
         await tick(pilot, clock, 6)
         assert "The lease expires in 14s" in in_dialog(pilot)
@@ -189,25 +193,23 @@ async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(
     assert str(run_of(path, task.task_id)["claim_expires_at"]).startswith("2026-01-02T00:05:00")
 
 
-async def test_the_words_in_the_border_can_be_clicked_and_the_reason_appears_on_demand(
+async def test_the_words_in_the_border_can_be_clicked_and_so_can_the_button(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", shop.backed_off)
         await pilot.press("w", "tab")
-        await says(pilot, "reason, for the audit")
+        await says(pilot, "optional, for the audit")
         await click(pilot, "esc close")
         await gone(pilot, "Wake sync_crm")
         await pilot.press("w")
         await tick(pilot, clock, 40)
         assert "The task wakes by itself in 50s" in in_dialog(pilot)
-        assert "reason" not in in_dialog(pilot)
         await click(pilot, "tab next field")
         await pilot.press(*"why")
-        await click(pilot, "enter next")
-        await says(pilot, f"{LIT}Wake")
-        await click(pilot, f"{LIT}Wake")
+        await says(pilot, "enter, then")
+        await click(pilot, "y  Wake")
         await says(pilot, "✓ woke sync_crm")
     assert [entry["reason"] for entry in audit(path)] == ["why"]
 
@@ -239,18 +241,11 @@ async def test_a_selected_row_has_one_legible_colour_and_a_refusal_the_red_of_th
         await go_to(pilot, "5", shop.running)
         for name in (*OURS, "solarized-dark", "solarized-light"):
             monitor(pilot).theme = name
-            await pilot.press("v")
-            row = segments(pilot, "Tasks")
+            await pilot.press("colon", *"tasks")
+            row = segments(pilot, "▌")[1:]
             assert len({piece.style and piece.style.color for piece in row}) == 1, name
             assert min(contrast(piece.style) for piece in row) >= 4.5, name
             await pilot.press("escape")
-        await pilot.press("ctrl+p")
-        await says(pilot, "Acknowledge")
-        menu = pilot.app.screen.query_one(OptionList)
-        menu.highlighted = 0
-        row = [piece for y in (0, 1) for piece in menu.render_line(y) if piece.text.strip()]
-        assert min(contrast(piece.style) for piece in row) >= 4.5
-        await pilot.press("escape")
         monitor(pilot).theme = "dura-safe-dark"
         await pilot.press("x", "5")
         engine.cancel_task(shop.running)

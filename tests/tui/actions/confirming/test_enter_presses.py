@@ -9,6 +9,7 @@ from faults.damaged_stores.pressing import acting
 from support.processes.scheduling import scheduled
 from support.stores.claims import started
 from support.stores.stores import dump
+from tui.support.button import LIT
 from tui.support.harness import (
     EVENT,
     ask,
@@ -84,7 +85,7 @@ async def press_enter_to_the_end(pilot, name):
         dialog.query_one("#age", Input).value = "0s"
         await says(pilot, "Type 5")
     await pilot.press(*NEEDED.get(name, "").split(), "enter", "enter")
-    await says(pilot, f"Press y to {ACTIONS[name].verb}")
+    await says(pilot, LIT + ACTIONS[name].verb.capitalize())
     at_end = in_dialog(pilot)
     # Enter has reached a state that it does not change, so no further press can do more.
     for _ in range(2):

@@ -13,7 +13,6 @@ from support.processes.slow_reads import limit_parts_to
 from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
-from tui.support.button import LIT
 from tui.support.harness import (
     EVENT,
     Screen,
@@ -313,7 +312,7 @@ async def test_a_dialog_about_none_offers_only_to_leave(
         await go_to(pilot, "5", many[0])
         await pilot.press("asterisk", "R")
         await says(pilot, "This action applies to nothing in the selection.", "esc close")
-        for word in ("keep every finished step", "to continue", "reason", f"{LIT}Requeue"):
+        for word in ("keep every finished step", "to continue", "y  Requeue"):
             assert word not in text(pilot)
         await pilot.press("7", "enter")
         await says(pilot, "There is nothing to do.")
@@ -328,7 +327,7 @@ async def test_waiting_runs_are_answered_together(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("space", "e")
-        await says(pilot, "Payload of each, as JSON", "Emits 1 event")
+        await says(pilot, "Payload of each", "Emits 1 event")
         await pilot.press("enter")
         await confirm(pilot, "")
     assert rows(path, "SELECT payload FROM events WHERE event_name = ?", EVENT) == [("null",)]
@@ -364,7 +363,7 @@ async def test_groups_of_failures_are_requeued_together(
         await pilot.press("space", "space", "R")
         await says(pilot, "2 marked groups", "Requeues 3 tasks")
         await pilot.press("down")
-        await says(pilot, "rerun from step sB (only 2 of 3)")
+        await says(pilot, "Rerun from sB (only 2 of 3)")
         await pilot.press("up")
         await confirm(pilot, "")
         await until(pilot, lambda: "⁶Failures 1" in text(pilot))

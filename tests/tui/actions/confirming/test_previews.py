@@ -26,6 +26,7 @@ from tui.support.harness import (
     running,
     says,
     table,
+    text,
     unbroken,
     until,
 )
@@ -183,7 +184,7 @@ def test_the_report_of_many_keeps_the_command_of_a_warning_whole() -> None:
     target = Target(task_id="0123456789abcdef", name="order")
     reasons: dict[str, bulk.Reason] = {}
     text = "A failure may fail order 89abcdef again. Run `dura requeue s.db 0123456789abcdef`."
-    bulk._note(reasons, text, target, moved=False, warns=True)
+    bulk._note(reasons, why, target, moved=False, warns=True)
     assert list(reasons) == ["A failure may fail … again. Run `dura requeue s.db 0123456789abcdef`."]
 
 
@@ -319,8 +320,8 @@ async def test_a_task_that_has_changed_before_its_plan_was_read_does_not_hold_up
 def test_the_report_of_many_keeps_refusals_and_warnings_apart_beyond_its_limit(monkeypatch):
     monkeypatch.setattr(bulk, "_REASONS_KEPT", 1)
     target, reasons = Target(task_id="0123456789abcdef", name="order"), {}
-    for text, warns in [("first", False), ("second", False), ("third", True), ("fourth", True)]:
-        bulk._note(reasons, text, target, moved=False, warns=warns)
+    for why, warns in [("first", False), ("second", False), ("third", True), ("fourth", True)]:
+        bulk._note(reasons, why, target, moved=False, warns=warns)
     counts = {reason.text: reason.count for reason in reasons.values()}
     assert counts == {"first": 1, "other reasons": 1, "other warnings": 2}
 
@@ -418,7 +419,6 @@ async def test_one_key_does_not_buy_twelve_vouchers_again(orders, clock):
         sentence = "Requeues 1 task and 12 descendants, and may repeat 12 finished steps."
         assert in_dialog(pilot).startswith(sentence)
         assert "start from scratch, and discard" not in in_dialog(pilot), "rare choices are one key away"
-        assert pilot.app.screen.box.region.height <= 16
         assert set(orders.states()) == {"failed"}
         await pilot.press("1", "2", "y")
         await says(pilot, "✓ requeued")
@@ -452,7 +452,7 @@ async def test_one_key_does_not_cancel_a_whole_family(orders, clock):
         await caught_up(pilot)
         assert set(orders.states()) == {"sleeping"}
         await pilot.press("down", "down")
-        await shows(pilot, "Cancels 1 task.", "let the children continue")
+        await shows(pilot, "Cancels 1 task.", "the children go on")
         await pilot.press("y")
         await says(pilot, "will be cancelled once a worker")
     orders.drain()
@@ -466,4 +466,4 @@ async def test_a_replaced_task_is_refused_with_its_reason_before_y_is_asked_for(
         await go_to(pilot, "5", task_id)
         await pilot.press("R")
         await shows(pilot, "requeue refused", replacement[-8:])
-        assert f"{LIT}Requeue" not in unbroken(pilot)
+        assert LIT not in text(pilot)

@@ -13,6 +13,7 @@ from dura_tui.actions.selection import Target
 from dura_tui.actions.writer import Operator
 from dura_tui.settings.keys import KEYS
 from dura_tui.settings.view_registry import VIEW_SPECS
+from faults.damaged_stores.pressing import found_commands, run_from_finder
 from support.processes.scheduling import scheduled
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump
@@ -85,7 +86,6 @@ KEYS_PRESSED = (
         "escape",
         "question_mark",
         "q",
-        "v",
         "escape",
         "minus",
         "minus",
@@ -93,7 +93,6 @@ KEYS_PRESSED = (
         "escape",
         "space",
         "V",
-        "A",
         "asterisk",
         "u",
     ],
@@ -124,25 +123,18 @@ async def test_no_key_changes_the_store(path: Address, shop: Shop, clock: Manual
     assert files(path) == before
 
 
-async def test_no_command_of_the_palette_changes_the_store(
+async def test_no_command_of_the_finder_changes_the_store(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
         await go_to(pilot, "5", shop.running)
-        commands = list(pilot.app.get_system_commands(pilot.app.screen))
-        assert {command.title for command in commands} >= {
-            action.label.capitalize() for action in ACTIONS.values()
-        }
-        labels = {action.label.capitalize() for action in ACTIONS.values()}
-        assert {
-            "unavailable: read-only" in command.help for command in commands if command.title in labels
-        } == {True}
+        commands = await found_commands(pilot)
+        refused = {command.name for command in commands if "refused: read-only" in command.about}
+        assert refused == {action.label for action in ACTIONS.values()}
         for command in commands:
-            if command.title != "Quit":
-                command.callback()
-                await pilot.pause()
-                await leave_dialogs(pilot)
+            await run_from_finder(pilot, command)
+            await leave_dialogs(pilot)
     assert files(path) == before
 
 

@@ -51,7 +51,7 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
             EVENT,
             "Wakes   ",
             f"charge_order ord_1 {shop.waiting[-8:]}",
-            "step approval",
+            "which times out in 10m",
         )
         editor = pilot.app.focused
         assert isinstance(editor, TextArea)
@@ -204,7 +204,7 @@ async def test_cancel_is_left_with_escape_or_n_and_confirmed_with_y_after_a_reas
             await gone(pilot, "Cancel charge_order ord_1?")
         assert run_of(path, shop.waiting)["state"] == "sleeping"
         await pilot.press("c", "r", *"yesterday", "enter")
-        await says(pilot, "y cancel the task · r reason · esc edit")
+        await says(pilot, f"{LIT}Cancel the task", "esc edit")
         await pilot.press("y")
         await says(pilot, "✓ cancelled charge_order")
     assert run_of(path, shop.waiting)["state"] == "cancelled"
@@ -300,14 +300,14 @@ async def test_a_key_meets_the_row_that_has_just_left_never_its_neighbour(
         assert table(pilot).key == second
 
 
-async def test_the_palette_runs_the_same_actions(
+async def test_the_finder_runs_the_same_actions(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", str(run_of(path, shop.backed_off)["run_id"]))
         await pilot.press("ctrl+p")
         await pilot.press(*"wake")
-        await says(pilot, "Wake a task that is delayed, deferred or waiting for a retry")
+        await says(pilot, "wake a task that is delayed")
         await pilot.press("enter")
         await says(pilot, "Wake sync_crm")
         await pilot.press("y")

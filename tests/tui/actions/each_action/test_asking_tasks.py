@@ -34,7 +34,7 @@ async def confirm(pilot: Screen, count: int) -> None:
         pytest.param(["6", "space", "R"], id="marked group"),
         pytest.param(["6", "enter", "asterisk", "R"], id="tasks of the group"),
         pytest.param(["6", "enter", "space", "space", "space", "R"], id="marked tasks"),
-        pytest.param(["4", "asterisk", "i"], id="approvals"),
+        pytest.param(["4", "asterisk", "i", "down"], id="approvals"),
     ],
 )
 async def test_one_action_resumes_them_all(
@@ -67,7 +67,10 @@ async def test_questions_after_different_messages_are_counted_apart(
 
 @pytest.mark.parametrize(
     ("keys", "count", "ledger"),
-    [(["R"], 5, {"charge": 8, "refund": 2, "ship": 5}), (["i", "down"], 3, {"charge": 6, "refund": 5})],
+    [
+        (["R"], 5, {"charge": 8, "refund": 2, "ship": 5}),
+        (["i", "down", "down"], 3, {"charge": 6, "refund": 5}),
+    ],
     ids=["requeue", "answer"],
 )
 async def test_a_group_of_failed_and_waiting_tasks_is_requeued_as_a_whole(
@@ -133,7 +136,7 @@ async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
         await pilot.press("enter")
         await says(pilot, "failed unexpectedly", "raise copy(self.bug)", "`fail` runs its undo steps")
         await pilot.press("R")
-        await says(pilot, "Resume or undo order")
+        await says(pilot, "has failed. Resume or undo?", "● Resume")
         await pilot.press("y")
         await says(pilot, "answered order")
     orders.drain()

@@ -24,6 +24,7 @@ from support.scenarios import stalled
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
+from tui.support.button import LIT
 from tui.support.harness import (
     Screen,
     fail_in_step,
@@ -377,7 +378,7 @@ async def test_the_latest_error_of_a_group_is_shown_below_the_list(
         await until(pilot, lambda: text(pilot).count("✗ ValueError: boom") == 1)
 
 
-async def test_a_group_is_requeued_once_its_number_was_typed(
+async def test_a_group_repeats_steps_only_once_their_number_was_typed(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for _ in range(12):
@@ -387,14 +388,17 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
         await show(pilot, "TimeoutError")
         await says(pilot, "13 failed tasks", "by error", "⁶Failures 13")
         await pilot.press("R")
-        await says(pilot, "failed with TimeoutError", "Type 12 to continue")
+        await says(pilot, "failed with TimeoutError", f"{LIT}Requeue")
+        assert "to continue" not in text(pilot), "resuming repeats nothing"
+        await pilot.press("down")
+        await says(pilot, "Type 12 to continue")
         await pilot.press("1", "enter")
         await says(pilot, "✗ You typed 1; type 12 to continue.")
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert states(path) == {"failed": 13}
         await pilot.press("R")
-        await says(pilot, "Type 12")
+        await says(pilot, "Requeues 12 tasks")
         await pilot.press("down", "1", "2", "y")
         await says(pilot, "12 of 12", "Requeued 12 tasks, 12 with a warning.", "esc close")
         await pilot.press("escape")
@@ -436,7 +440,7 @@ async def test_a_stop_key_ends_a_long_order(
     async with running(path, clock) as pilot:
         await show(pilot, "E")
         await pilot.press("R")
-        await says(pilot, "Type 40")
+        await says(pilot, "Requeues 40 tasks")
         attempt = performing.perform
 
         def stop_at_the_third(*args: object) -> object:

@@ -132,7 +132,7 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
     shop = fill(engine)
     async with running(path, clock, size=(40, 10)) as pilot:
         for place, keys, about, back in (
-            (("5", shop.waiting), "e", "Event name", "esc close"),
+            (("5", shop.waiting), "e", "Event  ", "esc close"),
             (("5", shop.failed), "R", "import_catalog", "esc close"),
             (("5", shop.backed_off), "M", "sync_crm", "esc close"),
             (("5", shop.failed), "C", "Removes", "esc close"),

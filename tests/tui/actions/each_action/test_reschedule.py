@@ -184,7 +184,7 @@ async def test_settings_that_assign_the_key_keep_it(path, clock, reminders):
         await pilot.press("M")
         await says(pilot, "Wake remind")
         await pilot.press("escape", "ctrl+p", *"resched")
-        await says(pilot, "Move a waiting task")
+        await says(pilot, "move a waiting task")
         await pilot.press("enter")
         await says(pilot, "Reschedule remind")
 

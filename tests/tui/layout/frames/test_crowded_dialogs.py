@@ -31,7 +31,7 @@ async def shows(pilot, *words):
 @pytest.mark.parametrize("steps", [1, 7])
 async def test_a_bulk_requeue_shows_its_choices_below_long_errors(path, engine, clock, steps):
     fail_invoices(engine, steps)
-    always = "12 tasks", "accounts@", "1 other message", "to continue"
+    always = "12 tasks", "accounts@", "1 other message", "y Requeue"
     async with running(path, clock) as pilot:
         await pilot.press("6", "R")
         await shows(pilot, *always)
@@ -48,7 +48,7 @@ async def test_a_bulk_requeue_shows_its_choices_below_long_errors(path, engine, 
 
 @pytest.mark.parametrize(
     ("form", "choices"),
-    [({"type": "boolean"}, ["yes", "no"]), ({"enum": ["refund", "replace", "reject"]}, ["refund", "reject"])],
+    [({"type": "boolean"}, ["Yes", "No"]), ({"enum": ["refund", "replace", "reject"]}, ["refund", "reject"])],
     ids=["yes or no", "list"],
 )
 async def test_a_long_question_with_details_shows_its_answers(path, engine, clock, form, choices):

@@ -165,7 +165,7 @@ async def test_every_dialog_shows_long_names_whole_or_tells_them_apart(
         await type_over(pilot, BOOKING)
         await caught_up(pilot)
         await visit("", BOOKING)
-        for key in "vsC":
+        for key in ":sC":
             await visit(key)
         await pilot.press("?")
         assert width(pilot) == size[0]
@@ -199,7 +199,7 @@ async def test_choices_and_payload_stay_visible_however_long_the_names_are(engin
         wait(engine, HUGE.format(f"approved_{number}"), name=names[0])
     async with running(path, clock) as pilot:
         await pilot.press("6", "R", "down")
-        await says(pilot, "resume, and keep", "start from scratch", "to continue")
+        await says(pilot, "Resume", "Start from scratch", "to continue")
         check(pilot, row=r"Rerun from (\S+)", count=2)
         await pilot.resize_terminal(200, 50)
         await says(pilot, *(f"Rerun from {name}" for name in names), f"{names[0]} number=")

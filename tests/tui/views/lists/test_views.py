@@ -250,20 +250,13 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("v")
-        await says(
-            pilot,
-            "2  Leases",
-            "running tasks, their workers",
-            *(view.label for view in VIEW_SPECS),
-        )
         await pilot.press("5")
         await says(pilot, "1 to 8 of 8")
-        await pilot.press("v", "down", "enter")
+        await pilot.press("colon", *"events", "enter")
         await says(pilot, "◆ awaited")
         await pilot.press("minus")
         await says(pilot, "1 to 8 of 8")
-        await pilot.press("v", "escape", "minus")
+        await pilot.press("colon", "escape", "minus")
         await says(pilot, "◆ awaited")
 
 
