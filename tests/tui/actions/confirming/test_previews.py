@@ -183,7 +183,7 @@ async def test_a_harmless_requeue_that_was_typed_ahead_waits_for_its_plan_and_as
 def test_the_report_of_many_keeps_the_command_of_a_warning_whole() -> None:
     target = Target(task_id="0123456789abcdef", name="order")
     reasons: dict[str, bulk.Reason] = {}
-    text = "A failure may fail order 89abcdef again. Run `dura requeue s.db 0123456789abcdef`."
+    why = "A failure may fail order 89abcdef again. Run `dura requeue s.db 0123456789abcdef`."
     bulk._note(reasons, why, target, moved=False, warns=True)
     assert list(reasons) == ["A failure may fail … again. Run `dura requeue s.db 0123456789abcdef`."]
 
@@ -424,15 +424,15 @@ async def test_one_key_does_not_buy_twelve_vouchers_again(orders, clock):
         await says(pilot, "✓ requeued")
 
 
-@pytest.mark.parametrize(("count", "typed"), [(3, ""), (11, "11")])
-async def test_a_few_harmless_requeues_need_no_number(orders, clock, count, typed):
+@pytest.mark.parametrize("count", [3, 11])
+async def test_harmless_requeues_need_no_number(orders, clock, count):
     for _ in range(count):
         orders.run("plain")
     async with running(orders.path, clock) as pilot:
         await pilot.press("6", "R")
         assert in_dialog(pilot).startswith(f"Requeues {count} tasks, and repeats no finished step.")
-        assert ("to continue" in in_dialog(pilot)) == bool(typed)
-        await pilot.press(*typed, "y")
+        assert "to continue" not in in_dialog(pilot)
+        await pilot.press("y")
         await says(pilot, f"✓ Requeued {count} tasks")
 
 

@@ -57,5 +57,5 @@ async def test_a_question_that_is_open_again_takes_an_answer(path, engine, clock
         dialog.take_task(replace(detail, waits=()))
         assert "no longer open" in dialog.objection
         dialog.take_task(detail)
-        await pilot.press("y", "y")
+        await pilot.press("down", "y")
         await says(pilot, "✓ answered")
