@@ -49,7 +49,7 @@ async def test_enter_does_what_the_hint_says_and_only_y_sends(
         for name, (_, walk, answer) in WALKS.items():
             stored = ("SELECT payload FROM events WHERE event_name = ?", events[name])
             await go_to(pilot, "4", events[name])
-            await pilot.press("enter")
+            await pilot.press("i")
             for keys, hint in walk:
                 await pilot.press(*keys.split())
                 await says(pilot, hint)
@@ -67,7 +67,7 @@ async def test_a_question_keeps_its_lines_and_a_long_one_scrolls_above_its_form(
     event = ask(engine, task, question, {"type": "boolean"})
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", event)
-        await pilot.press("enter")
+        await pilot.press("i")
         await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "○ Yes", "pgdn shows")
         assert "│  the end" not in text(pilot)
         await pilot.press("pagedown")
@@ -85,7 +85,7 @@ async def test_either_of_two_classes_with_the_same_fields_can_be_chosen(
     event = ask(engine, started(engine, name="expense", params=None), "Pay?", {"anyOf": members})
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", event)
-        await pilot.press("enter")
+        await pilot.press("i")
         await says(pilot, 'Answer: {"$Approve": {}} or {"$Reject": {}}')
         await pilot.press(*'{"$Reject":{}}', "enter")
         await says(pilot, SENDS)

@@ -46,7 +46,7 @@ def event_of(path: Address, step: str) -> str:
 
 async def open_question(pilot: Screen, path: Address, step: str) -> None:
     await go_to(pilot, "4", event_of(path, step))
-    await pilot.press("enter")
+    await pilot.press("i")
 
 
 async def test_questions_come_before_events_and_say_who_is_asked(
