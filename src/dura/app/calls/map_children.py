@@ -85,6 +85,8 @@ class MapCall(NamedTuple):
     is_new: bool
     """Whether it has `new=True`."""
     in_handler: bool
+    scope: str
+    """The prefix that `ctx.scope` has added to the name."""
 
 
 class Children[R]:
@@ -126,7 +128,7 @@ class Children[R]:
         if run.new_steps is not None and call.is_new:
             run.new_steps.note_places([step])
         elif run.new_steps is not None:
-            run.new_steps.check(step, provenance.role)
+            run.new_steps.check(step, provenance.role, call.scope)
         new = self._new_tasks(self._items)
         if run.dry is not None:
             run.dry.pretend_spawn(step)

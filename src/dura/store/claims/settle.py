@@ -20,6 +20,7 @@ that cannot be read. `postgres/hot_path.sql` repeats `complete_all`.
 
 import json
 from collections.abc import Collection, Sequence
+from dataclasses import asdict
 from typing import Final
 
 from dura.base.clock import FOREVER, add_seconds
@@ -30,6 +31,7 @@ from dura.db.statement import with_fragments
 from dura.db.tables.task_counters import count_failure
 from dura.db.transaction import RetryIndividually, Transaction
 from dura.errors import raised_by_dura
+from dura.records.code_change import CodeChange
 from dura.records.step_outcomes import SQL_ENDING_CLAIM, Ending
 from dura.retry import UNREADABLE_STRATEGY_DELAY, deferral_seconds, next_delay
 from dura.store.claims.fencing import RUN_BY_ID, record_not_called, record_stop, require_held
@@ -340,6 +342,16 @@ def defer(
         "UPDATE runs SET deferrals = deferrals + 1, unfit = ?, unfit_kind = ? WHERE run_id = ?",
         (unfit, kind, run_id),
     )
+    return delay
+
+
+def defer_for_change(
+    tx: Transaction, run_id: str, token: int, unfit: str, change: CodeChange, *, not_called: bool
+) -> float:
+    """Do what `defer` does, and record the two calls between which changed code may be mistaken."""
+    delay = defer(tx, run_id, token, unfit, not_called=not_called)
+    record = json.dumps({"change": asdict(change), "claim": token})
+    tx.execute("UPDATE runs SET unfit_payload = ? WHERE run_id = ?", (record, run_id))
     return delay
 
 

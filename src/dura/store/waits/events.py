@@ -167,8 +167,8 @@ def defer_for_payload(tx: Transaction, run_id: str, token: int, why: Unfit, *, s
 def unfit_payload(connection: Connection, run_id: str) -> UnfitPayload | None:
     """Return the rejected payload that blocks a run, if an operator may replace it, or else None."""
     row = connection.execute(UNFIT_PAYLOAD_OF_RUN, (run_id,)).fetchone()
-    found = None if row is None else UnfitPayload(**decode(row[0]))
-    return found if found is not None and found.claim == row[1] else None
+    found = {} if row is None else decode(row[0])
+    return UnfitPayload(**found) if "form" in found and found["claim"] == row[1] else None
 
 
 def _wake(tx: Transaction, name: str, outcome: Stored, emitted_at: str, after: int) -> Emission:

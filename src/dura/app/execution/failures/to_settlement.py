@@ -14,8 +14,9 @@ from typing import Final
 from dura.app.definitions.hooks import is_tracker
 from dura.app.execution.execution import LOST, End, Execution, StopKind, ends_run
 from dura.app.execution.failures.describe_failure import failure_of
+from dura.app.execution.steps.changed_code_guard import CodeChanged
 from dura.app.replay.replay import Replay, Stop
-from dura.base.log import logger_of
+from dura.base.log import Stack, logger_of
 from dura.base.states import State, UnfitKind
 from dura.db.settlement import Settlement
 from dura.db.transaction import Transaction
@@ -81,12 +82,16 @@ def settlement_of(run: Execution) -> Settlement | None:
         # This code could not read a stored value, so the function stopped early. Its list of undo steps
         # may be incomplete, and is therefore not stored.
         delay = _defer(run, end.unfit)
+        why, cures = str(end.unfit), ""
+        if isinstance(end.unfit, CodeChanged):
+            why, cures = end.unfit.change.what(), Stack("\n".join(end.unfit.change.advice()))
         logger.warning(
-            "%s: this worker cannot run task %s, which returns to the queue and is due again in %.1f s: %s",
+            "%s: this worker cannot run task %s, which returns to the queue and is due again in %.1f s: %s%s",
             task.name,
             task.task_id,
             delay,
-            end.unfit,
+            why,
+            cures,
         )
         return None
     if run.claim.has_called or end.hung:
@@ -332,6 +337,11 @@ def _defer(run: Execution, why: Exception) -> float:
         )
     elif isinstance(why, Unfit) and why.delays_undo:
         delay = run.database.write(lambda tx: settle.defer(tx, run_id, token, str(why), UnfitKind.UNDO_STEP))
+    elif isinstance(why, CodeChanged):
+        not_called = not run.claim.has_called
+        delay = run.database.write(
+            lambda tx: settle.defer_for_change(tx, run_id, token, str(why), why.change, not_called=not_called)
+        )
     else:
         delay = run.engine.defer_run(run_id=run_id, claim_token=token, unfit=str(why))
     run.claim.end(ClaimEnd.DEFERRED)

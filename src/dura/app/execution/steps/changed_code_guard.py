@@ -36,6 +36,7 @@ from dura.app.replay.spawn_matching import ByParams, Spawn
 from dura.base.reserved_names import UNDO_QUESTION
 from dura.db.connection import Connection
 from dura.errors import EventTimeout, StepFailed, TaskFailed, Unfit
+from dura.records.code_change import CallKind, CodeChange
 from dura.records.constants import NOT_STEPS
 from dura.records.step_outcomes import Numbered, StepRole, child_in
 from dura.store.claims.claim import Claim
@@ -51,22 +52,13 @@ _MAX_PAUSES: Final = 200
 _HANDLERS: Final = ("dura.app.handler", "dura.app.async_handler")
 """The modules that start a task's code. The frames beyond theirs belong to the program that runs the workers."""
 
-_ADVICE: Final = (
-    "If you renamed the step, pass `Step(..., was=...)`, or restore the name of its scope. If this task must run the "
-    "step, pass `Step(..., new=True)`, and if it must not, put the step under `ctx.patched`. If you removed the "
-    "finished step, the steps after it look renamed: restore it until such tasks have ended, or give them `new=True`."
-)
 
-_UNDO_ADVICE: Final = (
-    "If you renamed or removed the finished undo step, restore it until such tasks have ended. If this task must run "
-    "the new one too, pass `Step(..., new=True)`."
-)
+class CodeChanged(Unfit):
+    """The code makes a new call that may repeat a finished one, so the task waits for corrected code."""
 
-_SPAWN_ADVICE: Final = (
-    "If you renamed the task, give it `was=`, and if you changed the call's scope or key, restore it. If this task "
-    "must make the call too, make it in a step with `Step(..., new=True)`. Otherwise, put it under `ctx.patched`. "
-    "A key must be the same in each replay, so make it from `ctx.task_id`, and not from the time or by chance."
-)
+    def __init__(self, change: CodeChange) -> None:
+        super().__init__(" ".join(" ".join([change.what(), *change.advice()]).split()))
+        self.change = change
 
 
 class Awaiting(Protocol):
@@ -177,9 +169,9 @@ class NewSteps:
         elif is_new or step.poll is not None or step.first_name in self._replay.history.attempts:
             self.note_places([step.name])
         else:
-            self.check(step.name, step.role)
+            self.check(step.name, step.role, step.scope)
 
-    def check(self, name: str, role: str | None) -> None:
+    def check(self, name: str, role: str | None, scope: str) -> None:
         """Let an undeclared step or map be called, or else leave the task to other code and raise `Stop`."""
         roles = (role, None) if role == StepRole.HANDLER and name in self._after_failure else (role,)
         ahead = [each for each in self.unchecked.get(name, ()) if each.role in roles]
@@ -188,9 +180,9 @@ class NewSteps:
                 sleep(_PAUSE_SECONDS)
         self.note_places([name])
         for finished in filter(None, map(self._first_uncalled, ahead)):
-            advice = _ADVICE if role in (None, StepRole.HANDLER) else _UNDO_ADVICE
+            kind = CallKind.STEP if role in (None, StepRole.HANDLER) else CallKind.UNDO_STEP
             self._thread = None
-            self._refuse(name, finished, f"calls the new step {name!r} ahead of {finished!r}", advice)
+            self._refuse(CodeChange(kind=kind, called=name, finished=finished, scope=scope))
             return
         if (
             role is None
@@ -331,15 +323,15 @@ class NewSteps:
     def _refuse_call(self, name: str, finished: str, *, may_write: bool) -> None:
         if may_write:
             self.note_places([name])
-        self._refuse(name, finished, f"calls {name!r} with the arguments of {finished!r}", _SPAWN_ADVICE)
+        self._refuse(CodeChange(kind=CallKind.SPAWN, called=name, finished=finished))
 
-    def _refuse(self, name: str, finished: str, what: str, advice: str) -> None:
+    def _refuse(self, change: CodeChange) -> None:
         if self._run.policy is not None and self._run.is_dry:
-            self._run.policy.note_held(name, finished)  # A dry run goes on, to find the other steps too.
+            # A dry run goes on, to find the other steps too.
+            self._run.policy.note_held(change.called, change.finished)
             return
-        self._replay.note_check(name, is_passed=False)
-        why = f"the code has changed or taken another path, and {what}, which this task has finished."
-        raise self._run.leave_to_others(Unfit(f"{why} {advice}"))
+        self._replay.note_check(change.called, is_passed=False)
+        raise self._run.leave_to_others(CodeChanged(change))
 
 
 def _calling_stacks(main: asyncio.Task[Any] | None) -> list[list[FrameType]]:
