@@ -121,6 +121,11 @@ class Feeder:
             for message in messages:
                 app.engine.send_message(task_id=chat.task_id, message=message)
 
+    def large_order(self) -> str:
+        """Spawn the order whose page shows the most, and return the id of its task."""
+        order = Order(number=self._next("ord"), customer=self._someone(), amount=2_791, items=list(_PRODUCTS))
+        return shop.fulfil_order.options(key=order.number).spawn(order).task_id
+
     def invoices(self, count: int) -> None:
         """Spawn `count` tasks that send an invoice."""
         for _ in range(count):
@@ -203,6 +208,9 @@ _TROUBLE: Final = timedelta(minutes=2)
 _JAM: Final = timedelta(minutes=7)
 """How long before the present the printer stopped answering."""
 
+_RELEASE: Final = timedelta(seconds=15)
+"""How long before the present the large order is released. Its receipt has failed a few times since."""
+
 _INVOICES: Final = 20
 _LABELS: Final = 14
 
@@ -259,11 +267,14 @@ def play(
     play_until(_JAM)
     jam_printer()
     feeder.labels(_LABELS)
+    order_id = feeder.large_order()
     play_until(_TROUBLE)
     world.tax_office_answers = False
     feeder.invoices(_INVOICES)
     feeder.every(300, feeder.newsletter)
     feeder.chats()
+    play_until(_RELEASE)
+    app.engine.answer_question(task_id=order_id, answer=True, actor="mia@office", reason="known customer")
     play_until(timedelta(0))
     world.tax_office_answers = True
 
@@ -483,11 +494,19 @@ def _logging_to(file: Path) -> Iterator[None]:
     root = logging.getLogger()
     root.addHandler(handler)
     shop.logger.setLevel(logging.INFO)
+    shop.logger.addFilter(_with_simulated_time)
     try:
         yield
     finally:
+        shop.logger.removeFilter(_with_simulated_time)
         root.removeHandler(handler)
         handler.close()
+
+
+def _with_simulated_time(record: logging.LogRecord) -> bool:
+    """Give a log record the time of the demo's clock, so that a task's log agrees with its steps."""
+    record.created = app.engine.now().timestamp()
+    return True
 
 
 _FATAL_STEP = 2

@@ -8,15 +8,16 @@ from rich.segment import Segment
 from rich.style import Style
 from textual.binding import Binding, BindingType
 from textual.geometry import Size
+from textual.message import Message
 from textual.strip import Strip
 from textual.widgets import Static
 
 from dura.base.text.display import number, printable_lines
-from dura.monitor.format.cells import FAINT, Cell, cell, plain
+from dura.monitor.format.cells import FAINT, TITLE, Cell, cell, plain
 from dura.monitor.format.clipping import clip
 from dura.monitor.format.format_values import failure_lines, is_cut, json_lines
 from dura.monitor.format.print_tables import lines
-from dura.monitor.task.attempts import added, log_lines
+from dura.monitor.task.attempts import RunLog, added, log_lines
 from dura.monitor.task.conversation import INDENT
 from dura_tui.widgets.live_table import ScrolledLines, set_title
 from dura_tui.widgets.wrapping import split, wrap
@@ -24,7 +25,7 @@ from dura_tui.widgets.wrapping import split, wrap
 MAX_VALUE_CHARS: Final = 400_000
 """Maximum number of characters of a value that are shown. A notice says how many more there are."""
 
-_FOUND: Final = "reverse"
+_FOUND: Final = "reverse yellow"
 """The style of search matches. Matches are later found by this style, so no other text may use it."""
 
 _TOKEN: Final = re.compile(r'("(?:[^"\\]|\\.)*")(\s*:)?|(-?\d[\d.eE+-]*)|\b(true|false|null)\b')
@@ -51,7 +52,7 @@ def _coloured(line: str) -> Cell:
         pieces.append((line[end : match.start()], "bright_black"))
         string, colon, digits, word = match.groups()
         if string is not None:
-            pieces.append((string, "blue" if colon else "green"))
+            pieces.append((string, "blue" if colon else ""))
             pieces.append((colon or "", "bright_black"))
         else:
             pieces.append((digits or word, "cyan" if digits else "magenta"))
@@ -80,6 +81,9 @@ def marked(line: Cell, part: str) -> Cell:
 class TextView(ScrolledLines, can_focus=True):
     """A scrollable and searchable view of styled lines, which it wraps to its width."""
 
+    class Changed(Message):
+        """Posted when the view's width has changed, or anything else that its title depends on."""
+
     # Always reserve the scroll bar's column. Otherwise the wrapped text would be too wide once the bar
     # appears.
     DEFAULT_CSS = "TextView { overflow-x: hidden; overflow-y: auto; scrollbar-gutter: stable; }"
@@ -98,7 +102,8 @@ class TextView(ScrolledLines, can_focus=True):
         super().__init__(id=id)
         self._lines: list[Cell] = []
         self._wrapped: list[Cell] = []
-        self._part = ""
+        self.searched = ""
+        """The text whose occurrences are highlighted."""
         self._found: list[int] = []
         """The indexes of the wrapped lines that contain a search match."""
         self._at = 0
@@ -110,7 +115,7 @@ class TextView(ScrolledLines, can_focus=True):
 
     def search(self, part: str) -> None:
         """Highlight all occurrences of `part`, and scroll to the next one. An empty string ends the search."""
-        self._part = part
+        self.searched = part
         self._wrap()
         here = self.scroll_offset.y
         self._at = next((place for place, line in enumerate(self._found) if line >= here), 0)
@@ -151,7 +156,7 @@ class TextView(ScrolledLines, can_focus=True):
         """Append lines, and keep the scroll position."""
         self._lines = [*self._lines, *lines]
         width = self.scrollable_content_region.width
-        if self._part or not width:
+        if self.searched or not width:
             self._wrap()
             return
         self._wrapped += [part for line in lines for part in self.broken(line, width)]
@@ -166,7 +171,7 @@ class TextView(ScrolledLines, can_focus=True):
         width = self.scrollable_content_region.width
         if not width:
             return  # The lines are wrapped after the first layout.
-        lines = [marked(line, self._part) for line in self._lines] if self._part else self._lines
+        lines = [marked(line, self.searched) for line in self._lines] if self.searched else self._lines
         self._wrapped = [part for line in lines for part in self.broken(line, width)]
         self._found = [
             place for place, line in enumerate(self._wrapped) if any(_FOUND in style for _, style in line)
@@ -176,6 +181,7 @@ class TextView(ScrolledLines, can_focus=True):
 
     def on_resize(self) -> None:
         self._wrap()
+        self.post_message(self.Changed())
 
     def render_line(self, y: int) -> Strip:
         base, width = self._frame
@@ -187,38 +193,29 @@ class TextView(ScrolledLines, can_focus=True):
 
 
 class Preview(TextView):
-    """A titled text view that shows a value from its beginning, or a traceback scrolled to its end."""
+    """A text view that shows one thing after another, each from its beginning."""
 
-    _shows_end = False
+    _subject = ""
 
-    def put(self, title: str, lines: list[Cell], *, end: bool = False) -> None:
-        """Show these lines under a title. With `end`, scroll to the last line. Unchanged lines are not scrolled."""
-        set_title(self, cell(title) if title else ())
-        if lines != self._lines:
-            self._shows_end = end
+    def put(self, title: str, lines: list[Cell]) -> None:
+        """Show these lines under a title. Unchanged lines are not scrolled."""
+        set_title(self, cell(title, TITLE) if title else ())
+        self.show_lines(lines)
+
+    def show_about(self, subject: str, lines: list[Cell]) -> None:
+        """Show these lines, and keep the scroll position if they are about the same subject as before."""
+        if subject != self._subject:
+            self._subject = subject
+            self.show_lines(lines)
+        elif lines != self._lines:
             self.replace_lines(lines)
-            self._scroll()
-
-    def broken(self, line: Cell, width: int) -> list[Cell]:
-        """Wrap a line, but truncate a traceback's source lines, to leave space for the error and its location."""
-        if self._shows_end and (text := plain(line)).startswith("    ") and text.lstrip()[:1] != "|":
-            return [cell(clip(text, width), line[0][1])]
-        return super().broken(line, width)
-
-    def on_resize(self) -> None:
-        """Wrap the lines again, and keep the end of a traceback in sight."""
-        super().on_resize()
-        if self._shows_end and not self.has_focus:
-            self._scroll()
-
-    def _scroll(self) -> None:
-        self.scroll_to(
-            y=self.max_scroll_y if self._shows_end else 0, animate=False, force=True, immediate=True
-        )
 
 
 _MAX_LOG_LINES: Final = 5_000
 """Maximum number of lines that the view keeps after the store has dropped them."""
+
+_HEADING: Final = f"bold {FAINT}"
+"""The style by which the heading of a run's log is told from the log's lines."""
 
 
 class TailView(TextView):
@@ -226,7 +223,11 @@ class TailView(TextView):
 
     follows = True
     """Whether the view scrolls to the end when lines are added."""
-    _title = ""
+
+    @property
+    def note(self) -> Cell:
+        """Say whether the view follows its end, for its title."""
+        return cell("● following", "green") if self.follows else cell("scrolled up", "yellow")
 
     def clear(self) -> None:
         """Remove all lines, and follow the end again."""
@@ -242,14 +243,9 @@ class TailView(TextView):
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:
         """Stop following when the user scrolls up, and continue when they return to the end."""
         super().watch_scroll_y(old_value, new_value)
-        self.follows = new_value >= self.max_scroll_y
-        self.show_title(self._title)
-
-    def show_title(self, title: str) -> None:
-        """Set the pane's title, and add a hint to it if the user has scrolled up."""
-        self._title = title
-        hint = "" if self.follows else "scrolled up: go to the end to follow"
-        set_title(self, *(cell(text) for text in (title, hint) if text))
+        if (follows := new_value >= self.max_scroll_y) != self.follows:
+            self.follows = follows
+            self.post_message(self.Changed())
 
     def on_resize(self) -> None:
         """Rewrap the lines, and stay at the end if the view was following it."""
@@ -260,30 +256,43 @@ class TailView(TextView):
 
 
 class LogView(TailView):
-    """Shows a run's growing log. The store keeps only a log's tail, but this view keeps what it has shown."""
+    """Shows the growing logs of a task's runs. The store keeps only a log's tail, but this view keeps what it saw."""
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
-        self._run_id = ""
-        self._log = ""
+        self._logs: Sequence[RunLog] = ()
+        self._seen: dict[str, list[Cell]] = {}
+        """The lines that each run has logged, by the run's id."""
 
     def clear(self) -> None:
-        self._run_id = self._log = ""
+        self._logs, self._seen = (), {}
         super().clear()
 
-    def follow(self, run_id: str, log: str, *, empty: str = "") -> None:
-        """Show the current log of a run, or the text `empty` if it has none. A new run is scrolled to its end."""
-        if (run_id, log) == (self._run_id, self._log):
+    def follow(self, logs: Sequence[RunLog]) -> None:
+        """Show these logs, each under its heading."""
+        if logs == self._logs and self._lines:
             return
-        new = added(self._log, log) if run_id == self._run_id and self._log else None
-        follows = self.follows or run_id != self._run_id
-        self._run_id, self._log = run_id, log
-        if new is None or (follows and self.line_count > _MAX_LOG_LINES):
-            self.replace_lines(log_lines(log) if log else [cell(empty, FAINT)])
+        before, self._logs, follows = {each.run_id: each.text for each in self._logs}, logs, self.follows
+        lines: list[Cell] = []
+        for run_id, heading, text in logs:
+            new, seen = added(before.get(run_id, ""), text), self._seen.get(run_id, [])
+            if new is None or (follows and len(seen) > _MAX_LOG_LINES):
+                new, seen = text, []
+            self._seen[run_id] = [*seen, *(log_lines(new, in_columns=True) if new else ())]
+            lines += [cell(heading, _HEADING), *self._seen[run_id]]
+        self._seen = {each.run_id: self._seen[each.run_id] for each in logs}
+        if self._lines and lines[: len(self._lines)] == self._lines:
+            self.add_lines(lines[len(self._lines) :])
         else:
-            self.add_lines(log_lines(new))
+            self.replace_lines(lines or [cell("Nothing was logged.", FAINT)])
         if follows:
             self.to_end()
+
+    def broken(self, line: Cell, width: int) -> list[Cell]:
+        """Wrap a line, or extend a heading by a rule."""
+        if len(line) == 1 and line[0][1] == _HEADING:
+            return [cell(clip(f"{line[0][0]} ".ljust(width, "─"), width), FAINT)]
+        return wrap(line, width)
 
 
 class ConversationView(TailView):
@@ -315,6 +324,10 @@ class PageText(Static):
     DEFAULT_CSS = "PageText { display: none; padding: 0 1; text-wrap: nowrap; text-overflow: ellipsis; }"
 
     _lines: Sequence[Cell] = ()
+
+    @property
+    def line_count(self) -> int:
+        return len(self._lines)
 
     def show_lines(self, shown: Sequence[Cell]) -> None:
         """Show these lines. The screen is laid out again only if their number has changed."""

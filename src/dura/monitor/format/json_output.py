@@ -75,9 +75,10 @@ _STORED: Final[dict[type, frozenset[str]]] = {
 _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
     AttemptRow: ("number", "failed_step", "is_final"),
     CountRow: ("replaced",),
-    Family: ("replaced",),
+    CheckpointRow: ("seems_waited",),
+    Family: ("replaced", "groups"),
     DeferredTasks: ("unfit_kind",),
-    TaskDetail: ("holds_schedule",),
+    TaskDetail: ("holds_schedule", "code_change"),
     Waiter: ("kind", "subject"),
     FailureInfo: ("reason_text",),
     Reason: ("unfit_kind", "blocks"),

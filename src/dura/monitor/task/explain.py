@@ -32,12 +32,15 @@ from dura.monitor.task.error import failed_attempt, in_step
 from dura.monitor.task.steps import givable_steps, named_checkpoint, text_under
 from dura.parsing.durations import duration
 from dura.records import Cause, Reason, StackFrame, TaskDetail
+from dura.records.code_change import DANGER, CodeChange
 from dura.records.constants import MAX_UNREAD_MESSAGES
 from dura.records.monitor.task_detail import Debouncing, RateWait, ResultForm
 from dura.store.steps.failure_reasons import WAITED
 lazy from dura.values.parse_typed_input import describe_payload
 
-_MAX_UNFIT_CHARS: Final = 800
+_MAX_UNFIT_CHARS: Final = 4_000
+
+CURE_INDENT: Final = len("If not   ")
 
 SERVING_ADVICE: Final = "fix the cause; the worker retries the hook automatically"
 
@@ -175,7 +178,7 @@ def named_sentence(chain: Sequence[Reason], now: datetime) -> Cell:
 
 def task_sentence(detail: TaskDetail, now: datetime) -> Cell:
     """Say why a task is not finished, or how it has ended, as `dura why` does."""
-    task, chain = detail.task, unnamed(detail.why)
+    task, chain = detail.task, unnamed(chain_without_cures(detail))
     error, more = task.activity.error or task.error, ""
     if [each.cause for each in chain] == [Cause.RETRY]:
         chain, retry = (replace(chain[0], note=""),), task.activity.retry
@@ -203,6 +206,40 @@ def task_sentence(detail: TaskDetail, now: datetime) -> Cell:
         f"{task.name} {short_id(task.task_id)} ended {ago(task.ended_at, now)} ago: {task.state}"
     )
     return (*(named_sentence(chain, now) or cell(ended)), (printable(more), ""))
+
+
+def chain_without_cures(detail: TaskDetail) -> tuple[Reason, ...]:
+    """Return a task's chain. If `cure_lines` has the cures for changed code, the chain's note leaves them out."""
+    if detail.code_change is None or [each.cause for each in detail.why] != [Cause.CANNOT_RUN]:
+        return detail.why
+    return (replace(detail.why[0], note=detail.code_change.what()),)
+
+
+def cure_lines(change: CodeChange) -> list[Cell]:
+    """Ask whether a new call is a renamed one, and give the cure for each answer."""
+    (same, new), indent = change.cures(), " " * CURE_INDENT
+    names = (change.called, change.finished)
+    return [
+        _with_marked(change.question(), "bold", names, "bold yellow"),
+        EMPTY,
+        (("If so    ", "bold"), *_with_marked(same.change, "", [same.option], "bold green")),
+        *(cell(indent + printable(line), FAINT) for line in (same.effect, same.hint) if line),
+        EMPTY,
+        (
+            ("If not   ", "bold"),
+            *_with_marked(new.change, "", [new.option], "bold red"),
+            ("   ", ""),
+            (f" {DANGER} ", "bold reverse red"),
+        ),
+        cell(indent + printable(new.effect), "red"),
+        *([cell(indent + new.hint, FAINT)] if new.hint else ()),
+    ]
+
+
+def _with_marked(text: str, style: str, parts: Sequence[str], mark: str) -> Cell:
+    either = "|".join(map(re.escape, sorted(filter(None, parts), key=len, reverse=True)))
+    pieces = re.split(rf"(?<!\w)({either})(?!\w)", text) if either else [text]
+    return tuple((printable(piece), mark if place % 2 else style) for place, piece in enumerate(pieces))
 
 
 def is_plain(chain: Sequence[Reason]) -> bool:
@@ -478,6 +515,13 @@ def task_advice(detail: TaskDetail, path: str) -> str:
     return "; ".join(filter(None, (ended_advice(detail, path) or _next_action(detail, path), before)))
 
 
+def advice_lines(detail: TaskDetail, path: str) -> list[Cell]:
+    """Return `task_advice` as one line, or the cures of changed code as several."""
+    if detail.code_change is not None:
+        return [EMPTY, *cure_lines(detail.code_change)]
+    return [cell(f"→ {words}", FAINT)] if (words := task_advice(detail, path)) else []
+
+
 def ended_advice(detail: TaskDetail, path: str) -> str:
     """Return the advice for a task that has ended, if a plain requeue would be wrong for it."""
     task = detail.task
@@ -503,6 +547,8 @@ def ended_advice(detail: TaskDetail, path: str) -> str:
 
 
 def _next_action(detail: TaskDetail, path: str) -> str:
+    if detail.code_change is not None:
+        return printable(" ".join(" ".join(detail.code_change.advice()).split()))
     if detail.unfit_payload is not None:
         return _replacing_advice(detail.task.task_id, detail.unfit_payload, path)
     steps = givable_steps(detail)

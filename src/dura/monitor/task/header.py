@@ -9,20 +9,28 @@ from unicodedata import east_asian_width
 from dura.base.states import State
 from dura.base.text.display import plural, printable, short_id
 from dura.monitor.format import cells
-from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell, plain
+from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, plain
 from dura.monitor.format.format_values import (
     ago,
+    at,
     countdown,
     counted,
     has_pool_lock,
     who_paused,
     worker_process,
 )
-from dura.monitor.format.task_labels import with_id
+from dura.monitor.format.task_labels import task_name, with_id
 from dura.monitor.lists.tasks.describe_wait import Awaited, awaited_by, rate_limit, waits_for
 from dura.monitor.task import explain
 from dura.monitor.task.attempts import attempt_cell, attempt_limit, attempt_name, fails_at_expiry, has_rounds
-from dura.monitor.task.error import failure_advice, in_step, leading_call, step_under_way
+from dura.monitor.task.error import (
+    error_headline,
+    failed_attempt,
+    failure_advice,
+    in_step,
+    leading_call,
+    step_under_way,
+)
 from dura.monitor.task.relatives import whose
 from dura.parsing.durations import duration
 from dura.records import Cause, TaskDetail, TaskRow
@@ -42,7 +50,7 @@ def summary(detail: TaskDetail, now: datetime, *, width: int = 0) -> tuple[Cell,
     doing, times, remarks = (
         [_position(detail), _steps(detail), *_next(detail, now)],
         _times(detail, now),
-        _remarks(detail),
+        _remarks(detail, with_key=True),
     )
     if detail.task.ended_at:
         # An ended task does nothing next, so its remarks go where a narrow screen does not cut them.
@@ -63,12 +71,104 @@ def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
     is_in_a_row = (
         first.cause is Cause.RUNNING and detail.in_progress and not first.note and first.usual_seconds is None
     )
-    lines = [] if is_in_a_row else [explain.named_sentence(detail.why, now)]
+    lines = [] if is_in_a_row else [explain.named_sentence(explain.chain_without_cures(detail), now)]
     if end.stack:
         lines.append((("  at ", FAINT), *explain.where(end.stack)))
-    if advice := explain.task_advice(detail, path):
-        lines.append(cell(f"  → {advice}", FAINT))
-    return lines
+    return lines + [(("  ", ""), *line) for line in explain.advice_lines(detail, path)]
+
+
+def page_label(detail: TaskDetail, width: int) -> Cell:
+    """Return a task's label for the heading of its page, in at most about `width` cells."""
+    task = detail.task
+    name = printable(task.name)
+    label = task_name(task, width - _cells_of(name) - 1)
+    # The room is counted in characters, and a wide character takes two cells.
+    label = label if _cells_of(label) <= width else task_name(task, (width - _cells_of(name)) // 2)
+    return ((name, TITLE), (label.removeprefix(name), "bold cyan"))
+
+
+def page_notes(detail: TaskDetail, now: datetime, *, is_brief: bool) -> Cell:
+    """Return the right end of a page's heading: the queue and the id. Unless `is_brief`, the start is added."""
+    task = detail.task
+    began = (
+        f"started {at(task.started_at, now)}" if task.started_at else f"spawned {at(task.enqueued_at, now)}"
+    )
+    more = () if is_brief else (f"priority {task.priority}" if task.priority else "", began)
+    notes = ("" if task.queue == "default" else f"queue {task.queue}", *more, short_id(task.task_id))
+    return cell(printable("   ".join(filter(None, notes))), FAINT)
+
+
+def page_status(detail: TaskDetail, now: datetime) -> Cell:
+    """Return the line of a page that has the task's state, and what it does next or how it has ended."""
+    task, failed = detail.task, failed_attempt(detail)
+    [(state, style)] = cells.task_state(task)
+    if is_unfit(detail):
+        why = "the code has changed" if detail.code_change else "the code does not fit"
+        doing = [cell(f"{why}; the task resumes once the code fits")]
+    elif task.ended_at:
+        error = error_headline(failed.failure_reason or "")[0] if failed else EMPTY
+        lasted = (
+            f", after {duration((task.ended_at - task.started_at).total_seconds())}"
+            if task.started_at
+            else ""
+        )
+        doing = [error, cell(f"{ago(task.ended_at, now)} ago{'' if error else lasted}", FAINT)]
+    elif (attempt := _awaited_attempt(task)) and task.ending is None:
+        step = task.activity.retry.step_name if task.activity.retry else ""
+        is_due = task.due_at is None or task.due_at <= now
+        when = cell(" is due") if is_due else ((" in ", ""), (countdown(task.due_at, now), TITLE))
+        doing = [_position(detail), ((printable(step and f"{step}, "), ""), *attempt_cell(*attempt), *when)]
+    else:
+        doing = [_position(detail), _steps(detail) if task.steps_declared else EMPTY, *_next(detail, now)]
+    replaced = _noted("by task", short_id(task.replaced_by)) if task.replaced_by else EMPTY
+    origin = (
+        ()
+        if detail.parent or detail.reported
+        else tuple((text.lstrip(), each) for text, each in whose(detail))
+    )
+    return _joined(
+        [cell(state, f"bold {style}"), replaced, *doing, *_remarks(detail, with_key=False), origin]
+    )
+
+
+def page_why(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
+    """Return `why_lines` for a page, without what its panes and keys say better."""
+    chain = detail.why
+    if is_usual_wait(detail):
+        return []
+    if is_unfit(detail):
+        is_payload = detail.unfit_payload is not None
+        return (
+            [cell("→ replace the payload by setting the step's result, or correct the code", FAINT)]
+            if is_payload
+            else []
+        )
+    if chain and chain[-1].cause is Cause.CANNOT_RUN:
+        # The cures are on the page of the blocked task, where they are never cut.
+        detail = replace(
+            detail, why=(*chain[:-1], replace(chain[-1], note=chain[-1].note.partition(". ")[0]))
+        )
+    lines = [
+        tuple((text.lstrip() if place == 0 else text, style) for place, (text, style) in enumerate(line))
+        for line in why_lines(detail, now, path)
+    ]
+    return lines[:1] if chain and chain[-1].cause is Cause.QUESTION else lines
+
+
+def is_usual_wait(detail: TaskDetail) -> bool:
+    """Whether a task only waits for its children, and these are making progress."""
+    chain = detail.why
+    is_moving = bool(chain) and chain[-1].cause in (Cause.RUNNING, Cause.READY, Cause.TIMER, Cause.RETRY)
+    are_children = all(each.cause in (Cause.CHILDREN, Cause.TASK, Cause.WORKERS_BUSY) for each in chain[:-1])
+    is_late = any(each.is_late for each in chain)
+    return is_moving and are_children and not is_late and detail.family is not None and len(chain) > 1
+
+
+def is_unfit(detail: TaskDetail) -> bool:
+    """Whether a worker has put the task back, because its code does not fit what the task has stored."""
+    return bool(
+        detail.code_change or any(each.cause is Cause.CANNOT_RUN and each.note for each in detail.why[:1])
+    )
 
 
 def waiting_words(task: TaskRow, now: datetime | None = None) -> Cell:
@@ -153,8 +253,7 @@ def _steps(detail: TaskDetail) -> Cell:
     if not task.steps_declared:
         undone = sum(step.name in detail.undo_steps and not step.failed for step in detail.checkpoints)
         task = replace(task, steps_done=max(task.steps_done - undone, 0))
-    # `0 of ~1` says nothing.
-    has_total = bool(task.steps_total) and (task.steps_declared or task.steps_done or task.steps_total != 1)
+    has_total = bool(task.steps_total) and task.steps_declared
     if not (task.steps_done or (has_total and task.started_at)):
         return EMPTY
     return (
@@ -255,7 +354,7 @@ def _times(detail: TaskDetail, now: datetime) -> list[Cell]:
     return times
 
 
-def _remarks(detail: TaskDetail) -> list[Cell]:
+def _remarks(detail: TaskDetail, *, with_key: bool) -> list[Cell]:
     task, limit, noted = detail.task, detail.limit, len(detail.discrepancies)
     remarks = []
     if detail.holds_schedule is not None:
@@ -266,7 +365,7 @@ def _remarks(detail: TaskDetail) -> list[Cell]:
         )
     if noted:
         remarks.append(cell(f"{noted} {'discrepancy' if noted == 1 else 'discrepancies'}", "yellow"))
-    if task.idempotency_key:
+    if task.idempotency_key and with_key:
         remarks.append(_noted("key", task.idempotency_key))
     if task.debounce is not None:
         remarks.append(_noted("debounced", plural(task.debounce.spawns, "spawn")))

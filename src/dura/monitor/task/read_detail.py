@@ -29,8 +29,9 @@ from dura.monitor.lists.tasks.tasks import Caches, chosen_tasks, task_rows
 from dura.monitor.task.conversation import conversation
 from dura.monitor.task.diagnose_running import MAX_HOLDERS, cancelled_holders
 from dura.monitor.task.relatives import family
-from dura.monitor.task.steps import abandoned_steps, failed_calls, result_forms, unfit_payload
-from dura.records import AttemptRow, CheckpointRow, KeyLimit, TaskDetail, TaskRow, Waiter
+from dura.monitor.task.steps import abandoned_steps, failed_calls, result_forms, unfit_cause
+from dura.records import AttemptRow, CheckpointRow, KeyLimit, ResultForm, TaskDetail, TaskRow, Waiter
+from dura.records.code_change import CodeChange
 from dura.records.constants import MAX_DETAIL_WAITS, NOT_STEPS
 from dura.records.monitor.pools import progress_of
 from dura.records.monitor.task_detail import INSTANTS, FailedCall, StepRetry
@@ -56,6 +57,8 @@ _MAX_LOGS: Final = 5
 _EXACT_BELOW: Final = 1.0
 """A step duration below this many seconds counts as exact, even if the step's attempt was interrupted."""
 
+_MIN_WAIT_SECONDS: Final = 1.0
+"""A step that was not measured, unlike the task's other steps, counts as a wait if it took this long."""
 
 _FAILURE_AT: Final = {
     OutcomeKind.FAILURE: FAILURE_KEY,
@@ -98,7 +101,7 @@ def task_detail(tx: ReadTransaction, task_id: str, caches: Caches) -> TaskDetail
     schedules = schedules_named(tx, [row["schedule"]]) if row["schedule"] and task.state in LIVE else ()
     paused, queue_limits, _ = restrictions(tx)
     checkpoints = _checkpoints(tx, task, attempts)
-    ending = Ending.if_readable(row["ending"])
+    ending, unfit = Ending.if_readable(row["ending"]), unfit_cause(tx, task)
     registered = () if ending is None else tuple(each[0] for each in tx.rows(UNDO_STEPS, (task_id,)))
     detail = record(
         TaskDetail,
@@ -126,7 +129,8 @@ def task_detail(tx: ReadTransaction, task_id: str, caches: Caches) -> TaskDetail
         failed_calls=calls,
         discrepancies=discrepancies(tx, task_id),
         result_forms=result_forms(tx, task_id),
-        unfit_payload=unfit_payload(tx, task),
+        unfit_payload=unfit if isinstance(unfit, ResultForm) else None,
+        code_change=unfit if isinstance(unfit, CodeChange) else None,
         can_skip_undo=task.state == State.FAILED and _can_skip_undo(row, checkpoints, registered),
         undone_parent=undone_ancestors(tx.rows, [task_id]).get(task_id)
         if task.parent_id in related
@@ -281,7 +285,7 @@ def _checkpoints(
     previous = task.started_at
     if len(rows) > _MAX_STEPS:
         previous = moment_of(rows.pop(0)["finished_at"])
-    found = []
+    found, is_measured = [], any(row["microseconds"] is not None for row in rows)
     for row in rows:
         finished_at, run, key = (
             moment_of(row["finished_at"]),
@@ -298,6 +302,10 @@ def _checkpoints(
             seconds, interrupted = max(0.0, row["microseconds"] / 1e6), False
         if row["given_by"] is not None:
             seconds = 0.0
+        # Only a task with a context measures its steps. In any other, a wait shows by the run's becoming due.
+        due = run.available_at if run and not interrupted else None
+        became_due = due and finished_at and starts and max(starts) < due <= finished_at
+        is_long = is_measured and (seconds or 0.0) >= _MIN_WAIT_SECONDS
         found.append(
             record(
                 CheckpointRow,
@@ -307,6 +315,9 @@ def _checkpoints(
                 ),
                 seconds=seconds,
                 seconds_exact=not interrupted or (seconds or 0.0) < _EXACT_BELOW,
+                seems_waited=row["kind"] is None
+                and row["microseconds"] is None
+                and bool(became_due or is_long),
             )
         )
         if row["kind"] not in INSTANTS:

@@ -1,10 +1,13 @@
 """A task's relatives: its parent, the progress of its descendants, and their tree."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.base.states import TERMINAL, State
+from dura.base import reserved_names
+from dura.base.reserved_names import WaitKind
+from dura.base.states import LIVE, TERMINAL, OutcomeKind, State
 from dura.base.text.display import number, printable, short_id
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
@@ -14,10 +17,11 @@ from dura.monitor.format.format_values import at, at_least, children, what_remai
 from dura.monitor.format.task_labels import MAX_PARAMS_CHARS, task_cell, with_id
 from dura.monitor.lists.tasks.tasks import Caches, task_rows
 from dura.monitor.task.steps import Fact, row, section
+from dura.monitor.task.time_axis import Bar, span
 from dura.parsing.durations import duration
-from dura.records import TaskDetail, TaskRow
-from dura.records.monitor.list_rows import Descendant, Family
-from dura.store.queries.decode_rows import record, shortened
+from dura.records import Condition, TaskDetail, TaskRow
+from dura.records.monitor.list_rows import ChildGroup, Descendant, Family
+from dura.store.queries.decode_rows import grouped, json_of, record, shortened
 
 MAX_COUNTED_DESCENDANTS: Final = 20_000
 """Maximum number of descendants that are counted, and of one task's children that `tree` chooses from."""
@@ -30,6 +34,46 @@ _STATE: Final = (
     "CASE WHEN COALESCE(t.replaced_by, t.replaced_at) IS NOT NULL THEN 'replaced' ELSE t.state END"
 )
 """SQL for the state of the task `t`, or `replaced` if a requeue has spawned another task in its place."""
+
+_MAX_GROUPS: Final = 1_000
+_MAX_LISTED: Final = 60
+"""Maximum number of groups of children that are read, and of the children in them. The latest are kept."""
+
+_LISTED_STATES: Final = (State.FAILED, State.RUNNING)
+
+_OF_GROUP: Final = f"""
+    SELECT seq FROM (
+        SELECT t.rowid AS seq, {_STATE} AS state FROM tasks t WHERE t.parent_id = ? AND t.parent_step = ? LIMIT ?
+    ) children WHERE state = ? ORDER BY seq LIMIT ?
+"""  # noqa: S608 - a constant
+
+_IDS: Final = """
+    SELECT t.rowid AS seq, t.task_id FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
+"""
+
+_BARS: Final[dict[str, tuple[Bar, Bar]]] = {
+    State.RUNNING: (Bar.RUNNING, Bar.MANY_RUNNING),
+    State.SLEEPING: (Bar.WAITING, Bar.WAITING),
+    State.COMPLETED: (Bar.DONE, Bar.MANY),
+    State.FAILED: (Bar.FAILED, Bar.MANY_FAILED),
+    State.PENDING: (Bar.QUEUED, Bar.QUEUED),
+}
+_OTHER_BARS: Final = (Bar.CANCELLED, Bar.MANY_CANCELLED)
+"""The bar of one child, and that of several, by their state."""
+
+_MIN_RUNNING_ROWS: Final = 2
+"""The number of running children that are listed even if many have failed."""
+
+_IN_BAR: Final = (
+    State.COMPLETED,
+    State.FAILED,
+    State.CANCELLED,
+    State.RUNNING,
+    State.SLEEPING,
+    State.PENDING,
+)
+_ORDER: Final = (State.FAILED, State.RUNNING, State.SLEEPING, State.PENDING, State.CANCELLED, State.COMPLETED)
+"""The order in which the children of a step are listed."""
 
 
 # --- reading ------------------------------------------------------------------------------------------------
@@ -54,12 +98,47 @@ def family(tx: ReadTransaction, task_id: str, caches: Caches) -> Family:
         children=tx.count("SELECT COUNT(*) FROM tasks WHERE parent_id = ?", (task_id,)),
         **{str(state): counts.get(state, 0) for state in (*State, "replaced")},
         capped=tx.truncated or sum(counts.values()) == MAX_COUNTED_DESCENDANTS,
+        groups=_groups(tx, task_id, caches),
         tree=tuple(
             record(Descendant, row, task=task, params=shortened(str(row["params"]), MAX_PARAMS_CHARS))
             for row in rows
             if (task := tasks.get(row["task_id"]))
         ),
     )
+
+
+def _groups(tx: ReadTransaction, task_id: str, caches: Caches) -> tuple[ChildGroup, ...]:
+    """Count a task's own children by step and state, and read those that get a row of their own."""
+    rows = tx.rows(
+        f"""
+        SELECT parent_step AS step_name, state, COUNT(*) AS count, min(seq) AS seq, min(enqueue_at) AS enqueued_at,
+               min(first_started_at) AS started_at, max(terminal_at) AS ended_at
+        FROM (
+            SELECT t.rowid AS seq, t.parent_step, {_STATE} AS state, t.enqueue_at, t.first_started_at, t.terminal_at
+            FROM tasks t WHERE t.parent_id = ? LIMIT ?
+        ) children GROUP BY parent_step, state ORDER BY min(seq) DESC LIMIT ?
+        """,  # noqa: S608 - a constant
+        (task_id, MAX_COUNTED_DESCENDANTS, _MAX_GROUPS),
+    )
+    chosen: dict[int, int] = {}
+    # Failed and running children are read first, in case there are too many.
+    for place, each in sorted(enumerate(rows), key=lambda pair: pair[1]["state"] not in _LISTED_STATES):
+        if len(chosen) >= _MAX_LISTED:
+            break
+        if each["count"] == 1:
+            chosen[each["seq"]] = place
+        elif each["state"] in _LISTED_STATES:
+            asked = (task_id, each["step_name"], MAX_COUNTED_DESCENDANTS, each["state"], _SHOWN[0])
+            chosen |= {found[0]: place for found in tx.rows(_OF_GROUP, asked)}
+    places = {
+        found["task_id"]: chosen[found["seq"]]
+        for found in tx.rows_of(_IDS, list(chosen))
+        if found["seq"] in chosen
+    }
+    listed = grouped(task_rows(tx, sorted(chosen), caches), lambda task: places.get(task.task_id))
+    return tuple(record(ChildGroup, each, listed=tuple(listed[place])) for place, each in enumerate(rows))[
+        ::-1
+    ]
 
 
 def _tree(tx: ReadTransaction, task_id: str, depth: int = 1) -> Iterator[Row]:
@@ -143,7 +222,109 @@ def relative_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         trunk += "  " if is_last else "│ "
     if (more := detail.family.children - sum(member.depth == 1 for member in tree)) > 0:
         how = cell(f"the filter parent:{short_id(detail.task.task_id)} lists all", FAINT)
-        yield Fact("children", row(cell(f"  and {more:,} more"), how), children_of=detail.task.task_id)
+        yield Fact("children", row(cell(f"  and {more:,} more"), how))
+
+
+def elder_rows(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    """Yield the waterfall's rows for the task's parent, and for the task that it is a notice of."""
+    elders = {each.task_id: each for each in (detail.reported, detail.parent) if each is not None}
+    for task in elders.values():
+        fact = _relative(task, "", task.state, now)
+        relation = "parent " if task is detail.parent else "notice of "
+        yield replace(fact, cells=row((("↑ ", FAINT), (relation, FAINT), *fact.cells[0][2:]), fact.cells[1]))
+
+
+def children_by_spawn(detail: TaskDetail) -> dict[str, list[ChildGroup]]:
+    """Return the groups of a task's children by the name of the outcome that records their spawn.
+
+    The children know the name that their step had at the time, which a rename or a retry may have changed.
+    """
+    names: dict[object, str] = {}
+    for step in detail.checkpoints:
+        match step.kind, json_of(step.value) if step.kind else None:
+            case OutcomeKind.GROUP, {reserved_names.GROUP_KEY: {"step": str(key)}}:
+                names[key] = step.name
+            case OutcomeKind.SPAWN | OutcomeKind.STEP_SPAWN, str(key):
+                names[key] = step.name
+            case _:
+                pass
+
+    def spawn_of(group: ChildGroup) -> str:
+        keys = (*(task.task_id for task in group.listed), group.step_name)
+        return next((names[key] for key in keys if key in names), group.step_name)
+
+    return grouped(detail.family.groups if detail.family else (), spawn_of)
+
+
+def child_rows(groups: Sequence[ChildGroup], detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    """Yield the waterfall's rows for these children: a few that matter, and one row for the others of each state."""
+    room, by_state = _SHOWN[0], grouped(groups, lambda group: group.state)
+    running = sum(group.count for group in by_state.get(State.RUNNING, ()))
+    for state in (*_ORDER, "replaced"):
+        alike = by_state.get(state, [])
+        total = sum(group.count for group in alike)
+        listed = [task for group in alike for task in group.listed]
+        kept = min(running, _MIN_RUNNING_ROWS) if state == State.FAILED else 0
+        listed = listed[: room - kept] if state in _LISTED_STATES else listed[: total == 1]
+        room -= len(listed) if state in _LISTED_STATES else 0
+        yield from (
+            _child(task, now, is_name_known=total > 1 or len(by_state) > 1 or task.name == alike[0].step_name)
+            for task in listed
+        )
+        if total > len(listed):
+            yield _other_children(alike, total - len(listed), detail.task.task_id, now)
+
+
+def _child(task: TaskRow, now: datetime, *, is_name_known: bool) -> Fact:
+    """Return the row of a child. If its siblings or its step say its name, its key and parameters stand for it."""
+    ((state, style), *_), (name, *rest) = cells.task_state(task), task_cell(task)
+    own = plain(tuple(rest)).strip()
+    value = cell(f"replaced by {short_id(task.replaced_by)}" if task.replaced_by else state[2:], FAINT)
+    if task.error and task.state == State.FAILED and not task.activity.is_replaced:
+        kind, colon, message = printable(task.error).partition(": ")
+        value = ((kind, "red"), (colon + message, ""))
+    elif steps := [each.step_name for each in task.activity.in_progress if each.step_name]:
+        value = (("in ", FAINT), (printable(steps[0]), ""))
+    end = task.ended_at or now
+    worked = span(_BARS.get(task.state, _OTHER_BARS)[0], task.started_at, end) if task.started_at else ()
+    return Fact(
+        f"task\0{task.task_id}",
+        row(((state[:2], style), (own, "cyan") if own and is_name_known else name), value),
+        relative=task,
+        spans=(*span(Bar.QUEUED, task.enqueued_at, task.started_at or end), *worked),
+    )
+
+
+def _other_children(alike: Sequence[ChildGroup], count: int, parent_id: str, now: datetime) -> Fact:
+    state, is_live = alike[0].state, alike[0].state in LIVE
+    [(word, style)] = cell("⊘ replaced", FAINT) if state == "replaced" else cells.state(state)
+    more = " more" if count < sum(group.count for group in alike) else ""
+    start = min(filter(None, (each.started_at or each.enqueued_at for each in alike)), default=None)
+    end = now if is_live else max(filter(None, (each.ended_at for each in alike)), default=None)
+    conditions = [Condition(field="parent", values=(parent_id,))]
+    conditions += [] if state == "replaced" else [Condition(field="state", values=(state,))]
+    return Fact(
+        f"children\0{alike[0].step_name}\0{state}",
+        row(((word[:2], style), (f"{number(count)}{more} {word[2:]}", ""))),
+        children=tuple(conditions),
+        spans=span(_BARS.get(state, _OTHER_BARS)[1], start, end),
+    )
+
+
+def awaited_children(detail: TaskDetail, width: int) -> Cell:
+    """Show the children of the map that a task waits for, as a bar of `width` cells and a count for each state."""
+    steps = {wait.subject for wait in detail.waits if wait.waiting and wait.kind == WaitKind.CHILDREN}
+    groups = [each for each in (detail.family.groups if detail.family else ()) if each.step_name in steps]
+    counts = {state: sum(each.count for each in groups if each.state == state) for state in _IN_BAR}
+    bar: list[tuple[str, str]] = []
+    words: list[tuple[str, str]] = []
+    for state, count in counts.items():
+        if count:
+            [(word, style)] = cells.state(state)
+            length = max(round(count / sum(counts.values()) * width), 1)
+            bar.append(("─" * length, FAINT) if state == State.PENDING else ("━" * length, style))
+            words += [(f"  {word[:2]}", style), (f"{number(count)} {word[2:]}", "")]
+    return (*bar, *words)
 
 
 def _relative(task: TaskRow, branch: str, otherwise: str, now: datetime) -> Fact:

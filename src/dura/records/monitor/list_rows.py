@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.base.reserved_names import WaitKind
+from dura.records.code_change import CodeChange
 from dura.records.monitor.pools import PoolRow, Progress, Remaining, StaleRun, StepInProgress
 from dura.records.monitor.task_detail import (
     AbandonedStep,
@@ -463,6 +464,22 @@ class Descendant:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class ChildGroup:
+    """Internal: the children of a task that one step has spawned, and that are in one state."""
+
+    step_name: str
+    state: str
+    """A `State`, or `replaced`."""
+    count: int
+    enqueued_at: datetime | None
+    started_at: datetime | None
+    ended_at: datetime | None
+    """When the first of them was spawned, when the first started, and when the last ended."""
+    listed: tuple[TaskRow, ...] = ()
+    """The only child of the group, or else some of its children if they have failed or are running."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class Family:
     """A task's descendants: its children, their children, and so on.
 
@@ -486,6 +503,8 @@ class Family:
     """
     replaced: int = 0
     """Internal: how many descendants a requeue has replaced. They and their descendants are in no other count."""
+    groups: tuple[ChildGroup, ...] = ()
+    """Internal: the task's own children, by step and state."""
 
     @property
     def live(self) -> int:
@@ -608,6 +627,8 @@ class TaskDetail:
     """
     holds_schedule: str | None = None
     """Internal: the schedule that holds its due times until this task has ended."""
+    code_change: CodeChange | None = None
+    """Internal: the new call that blocks the task, because it may repeat a finished one."""
 
     @property
     def undo_question(self) -> Question | None:

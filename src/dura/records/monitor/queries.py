@@ -269,6 +269,8 @@ class Want:
     """Give a `TaskQuery`. The snapshot gets one page of the matching tasks, as a `TaskPage`."""
     matching: tuple[Condition, ...] = ()
     """Give a tuple of conditions. The snapshot gets the number of tasks that meet them, counted up to 1,000."""
+    child_id: str | None = None
+    """Internal: a second task to read, as `Snapshot.child`."""
     task_id: str | None = None
     """Give a task's id.
 

@@ -510,6 +510,8 @@ class Snapshot:
     """True if more tasks may match than `matching` says. It is filled if you ask for `matching`."""
     task: TaskDetail | None = None
     """The task that `Want.task_id` names, or None if it does not exist."""
+    child: TaskDetail | None = None
+    """Internal: the task that `Want.child_id` names, without its `why`."""
     namespaces: tuple[NamespaceRow, ...] = ()
     state: tuple[StateRow, ...] = ()
     audit: tuple[StateRow, ...] = ()

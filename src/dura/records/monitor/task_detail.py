@@ -48,6 +48,8 @@ class CheckpointRow:
     """If the step has received a message, the message's topic."""
     given_by: str | None = None
     """The operator who gave this result by hand, or None if the task produced it."""
+    seems_waited: bool = False
+    """Internal: whether a plain value seems to come from a sleep, a poll or an event. The store does not say."""
 
     @property
     def began_at(self) -> datetime | None:
