@@ -60,7 +60,7 @@ def look(*given):
             "counts": counts,
             "styles": [name for name, _ in self.app.stylesheet.source if name.endswith(".tcss")],
             "loaded": sorted(name for name in sys.modules),
-            "rows": self.view.name_table.row_count,
+            "rows": self.view.problem_table.row_count,
         }
         with open(noted, "w") as file:
             json.dump(facts, file)
@@ -94,7 +94,7 @@ def facts(tmp_path_factory: pytest.TempPathFactory) -> Facts:
     engine.close()
     terminal = Terminal("-c", PROGRAM, path, noted)
     try:
-        wait_until(lambda: "charge_order" in terminal.shown().text)
+        wait_until(lambda: "resize_image" in terminal.shown().text)
         wait_until(lambda: noted.exists() and noted.read_text().endswith("}"))
         found: Facts = json.loads(noted.read_text())
         return found
@@ -112,7 +112,7 @@ def test_a_program_that_cannot_go_on_does_not_load_the_screen(facts: Facts) -> N
 
 
 def test_the_store_is_read_once_for_the_first_picture_and_nothing_is_painted_before_it(facts: Facts) -> None:
-    assert facts["rows"] > 3
+    assert facts["rows"] > 1
     assert facts["counts"]["snapshot"] == 1
     assert facts["counts"]["render_full_update"] <= 2
     assert facts["counts"]["reduce"] <= 2

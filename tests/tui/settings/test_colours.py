@@ -143,7 +143,7 @@ def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Addres
     engine.close()
     terminal = Terminal("-m", "dura_tui", path, environment={"NO_COLOR": "1"})
     try:
-        wait_until(lambda: "charge_order" in terminal.shown().text)
+        wait_until(lambda: "resize_image" in terminal.shown().text)
         for view in VIEW_SPECS:
             terminal.press(view.key)
             wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
@@ -183,7 +183,7 @@ def test_a_terminal_with_sixteen_colours_uses_its_own(path: Address) -> None:
     engine.close()
     terminal = Terminal("-m", "dura_tui", path, environment={"TERM": "xterm-16color", "COLORTERM": ""})
     try:
-        wait_until(lambda: "charge_order" in terminal.shown().text)
+        wait_until(lambda: "resize_image" in terminal.shown().text)
         terminal.press("5")
         wait_until(lambda: "✗ failed" in terminal.shown().text)
         told = {int(number or 0) for style in terminal.shown().styles for number in style.split(";")}

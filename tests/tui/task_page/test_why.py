@@ -22,7 +22,9 @@ def hang(shop):
 async def test_one_key_leads_from_the_first_screen_to_the_line_that_hangs(shop, path, clock):
     hang(shop)
     async with running(path, clock, size=(80, 24)) as pilot:
-        await says(pilot, "build  has hung for 20m at incidents.py", "this blocks 14 other tasks")
+        await says(pilot, "hangs in upload; 14 tasks wait", "20m  X release")
+        await pilot.press("enter")
+        await says(pilot, "build has hung for 20m at incidents.py", "or press X if another worker is free")
         await pilot.press("X")
         await says(pilot, "build", f"{LIT}Release")
         await pilot.press("escape", "enter")
@@ -52,5 +54,5 @@ async def test_problems_that_have_no_room_are_counted(engine, path, clock):
         engine.pause_queue(f"queue {number}")
     clock.advance(timedelta(minutes=1).total_seconds())
     async with running(path, clock, size=(80, 24)) as pilot:
-        await says(pilot, "↓ 10 more")
-        assert text(pilot).count(" is paused; 1 task waits") == 10
+        await says(pilot, "Problems  9 of 20")
+        assert text(pilot).count("paused; 1 task waits") == 9

@@ -98,7 +98,7 @@ def test_a_slow_line_is_silent_for_a_minute(start: Start) -> None:
 def test_drawing_differences_shows_what_drawing_everything_shows(engine: DurableEngine, start: Start) -> None:
     fill(engine)
     terminal, looks = start(0, "usual", size=(100, 30))
-    wait_until(lambda: "charge_order" in terminal.shown().text)
+    wait_until(lambda: "resize_image" in terminal.shown().text)
     for view in (*VIEW_SPECS, *reversed(VIEW_SPECS)):
         terminal.press(view.key)
         wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
@@ -122,7 +122,7 @@ def test_a_terminal_that_changes_its_size_all_the_time_shows_the_last_one(path: 
     engine.close()
     terminal = Terminal("-m", "dura_tui", path, size=(100, 30))
     try:
-        wait_until(lambda: "charge_order" in terminal.shown().text)
+        wait_until(lambda: "resize_image" in terminal.shown().text)
         for lines in range(10, 15):
             for step in range(30):
                 terminal.resize(100 - 2 * step, 30 - step % 20)

@@ -492,7 +492,7 @@ def asking_problems(snapshot: Snapshot, *, watched: bool = False) -> Iterator[Pr
             filter=field_filter("error", group.error_type),
             task_id=latest if is_doubt and is_one else None,
             advice=printable(advice),
-            actions=() if is_doubt and not is_one else ("requeue",),
+            actions=() if is_doubt and not is_one else ("answer", "requeue"),
             subject=group.error_type,
         )
 

@@ -334,13 +334,6 @@ class Want:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class DueQuery(TaskQuery):
-    """The overview's query. It skips leases that pools renew, which would fill its page although they never end."""
-
-    sort: str = "due"
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
 class StoredState(Condition):
     """A condition on `state` for which a failed task stays failed after a requeue has replaced it."""
 

@@ -33,6 +33,7 @@ async def confirm(pilot: Screen, count: int) -> None:
         pytest.param(["6", "R"], id="group"),
         pytest.param(["6", "space", "R"], id="marked group"),
         pytest.param(["6", "enter", "asterisk", "R"], id="tasks of the group"),
+        pytest.param(["i", "down"], id="warning's answer"),
         pytest.param(["6", "enter", "space", "space", "space", "R"], id="marked tasks"),
         pytest.param(["4", "asterisk", "i", "down"], id="approvals"),
     ],
@@ -43,7 +44,7 @@ async def test_one_action_resumes_them_all(
     orders.run(3, TYPO)
     orders.run(1, None, "approve")
     async with running(path, clock) as pilot:
-        await says(pilot, "asks whether to resume or undo, in 3 tasks:")
+        await says(pilot, "×3", "needs you: resume or undo?", "i answer")
         await pilot.press(*keys)
         await confirm(pilot, 3)
     orders.drain()
@@ -58,6 +59,7 @@ async def test_questions_after_different_messages_are_counted_apart(
     orders.run(1, NameError("name 'totl' is not defined"))
     counted = f"3\N{MULTIPLICATION SIGN} NameError: {TYPO}", "1\N{MULTIPLICATION SIGN} NameError: name 'totl'"
     async with running(path, clock) as pilot:
+        await pilot.press("enter")
         await until(pilot, lambda: f"in 4 tasks: {counted[0]}, and 1 other message" in unbroken(pilot))
         await pilot.press("R")
         await says(pilot, "Resumes 4 tasks", *counted)

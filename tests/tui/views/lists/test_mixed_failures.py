@@ -76,13 +76,18 @@ async def test_what_failed_overnight_and_why_takes_at_most_four_keys(path, engin
     clock.advance(6 * 3600)
     async with running(path, clock, size=(80, 24)) as pilot:
         causes = [
-            "15 tasks failed: OSError: tax service down",
-            f"14 tasks failed: 12{X} HTTPError: 401 Unauth",
-            "failed 6h ago: CardDeclined: expired",
+            "invoice ×15",
+            "failed: OSError",
+            "sync ×14",
+            "failed: HTTPError",
+            "payout",
+            "failed: CardDeclined",
         ]
         await says(pilot, *causes)
         assert causes == sorted(causes, key=text(pilot).index)
         await pilot.press("j", "enter")
+        await says(pilot, f"14 tasks failed: 12{X} HTTPError: 401 Unauthorized")
+        await pilot.press("enter")
         counted = f"12{X} HTTPError: 401 Unauthorized", f" 2{X} HTTPError: 503 Service Unavailable"
         await says(pilot, f"12{X} 401 Unauthorized", "✗ HTTPError: 401 Unauthorized", *counted)
         await pilot.press("R")
@@ -96,7 +101,8 @@ async def test_older_failures_stay_on_the_screen_until_they_are_acknowledged(pat
     [reminder] = problems(read(path, clock, with_verdict(Want())), clock())
     assert (reminder.severity.name, reminder.tasks, reminder.filter in reminder.advice) == ("NOTICE", 2, True)
     async with running(path, clock) as pilot:
-        await says(pilot, "no alarm", "2 tasks failed 3d ago, and are not acknowledged: KeyError: 'day'")
+        await pilot.press("enter")
+        await says(pilot, "No alarm", "2 tasks failed 3d ago, and are not acknowledged: KeyError: 'day'")
         await pilot.press("enter")
         await says(pilot, "2 failed tasks")
         await pilot.press("K")
@@ -150,7 +156,6 @@ async def test_an_error_that_is_retried_looks_different_from_one_that_is_over(pa
     recover(engine, clock, "mail", "OSError: down")
     fail(engine, clock, "charge", "TimeoutError: slow", retry_in=100)
     async with running(path, clock) as pilot:
-        await says(pilot, "last 10m: 1 done  2 failed attempts")
         await pilot.press("6")
         await says(pilot, "mail: all have completed")
         assert "↻ 1 TimeoutError" in unbroken(pilot)

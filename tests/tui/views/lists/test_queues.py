@@ -162,7 +162,7 @@ async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_
         assert target.queue == "queue_29"
         await pilot.press("enter")
         await says(pilot, "name:job_29", "queue:queue_29")
-        await pilot.press("2")
+        await pilot.press("2", "tab")
         assert table(pilot).id == "queue-names"
         await pilot.resize_terminal(80, 24)
         await says(pilot, "Task names", "queue_00")

@@ -15,9 +15,7 @@ from dura.monitor.format.table import CellContext
 from dura.monitor.lists.store.audit import AUDIT
 from dura.monitor.lists.tasks.leases_and_sleepers import LEASES, SLEEPING
 from dura.monitor.lists.tasks.tasks import TASKS, tasks_with
-from dura.records import Want
 from dura.records.monitor.health import count_errors
-from dura.records.monitor.queries import DueQuery
 from support.processes.waiting import wait_until
 from support.stores.claims import started
 from tui.support.harness import ask, running, says, text
@@ -79,7 +77,8 @@ async def test_a_plain_retry_has_its_limit_and_error_and_its_parent_names_it(pat
     assert "attempt 2/2; OSError in attempt 1: gone" in listed(SLEEPING, path, system_clock)
     assert "the end of hook a.example" in listed(SLEEPING, path, system_clock)
     async with running(path, system_clock) as pilot:
-        assert "attempt 2 of 2" in text(pilot).partition("Due next")[2]
+        await pilot.press("4")
+        await says(pilot, "attempt 2 of 2")
 
 
 def test_an_undo_step_is_no_progress(path, app) -> None:
@@ -96,21 +95,18 @@ def test_an_undo_step_is_no_progress(path, app) -> None:
     assert "| 1 done |" in listed(TASKS, path, system_clock)
 
 
-def test_a_running_task_names_its_step_and_is_not_due(path, app) -> None:
+def test_a_running_task_names_its_step(path, app) -> None:
     end = threading.Event()
 
     @app.task
     def load(ctx: Context, file: str) -> None:
         ctx.step("chunk", end.wait)
 
-    later = load.options(delay="2d").spawn("later.csv")
+    load.options(delay="2d").spawn("later.csv")
     with app.workers(1):
         try:
             load.spawn("users.csv")
             wait_until(lambda: "in chunk" in listed(tasks_with(), path, system_clock))
-            with Monitor(path) as reader:
-                [due] = reader.snapshot(Want(tasks=DueQuery(limit=1))).tasks.tasks
-            assert due.task_id == later.task_id
             assert "load users.csv |  | chunk" in listed(LEASES, path, system_clock)
         finally:
             end.set()

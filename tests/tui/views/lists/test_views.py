@@ -5,10 +5,8 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura_tui.app import DuraApp
 from dura_tui.settings.keys import KEYS
 from dura_tui.settings.view_registry import VIEW_SPECS
-from dura_tui.views import overview
 from dura_tui.views.simple_lists import TasksView
 from support.processes.scheduling import scheduled
 from support.stores.claims import claim, started
@@ -39,7 +37,7 @@ def shop(engine: DurableEngine) -> Shop:
     return fill(engine)
 
 
-@pytest.mark.parametrize("size", [(80, 24), (200, 50)])
+@pytest.mark.parametrize("size", [(80, 30), (200, 50)])
 async def test_the_chart_shows_failures_where_nothing_else_happens(
     path: Address, engine: DurableEngine, clock: ManualClock, size: tuple[int, int]
 ) -> None:
@@ -49,32 +47,27 @@ async def test_the_chart_shows_failures_where_nothing_else_happens(
         engine.fail_run(run_id=task.run_id, reason={"type": "E"}, claim_token=task.claim_token)
         clock.advance(60)
     async with running(path, clock, size=size) as pilot:
-        await says(pilot, "0 done  3 failed attempts")
-        assert text(pilot).count("█") >= 3
+        await says(pilot, "↑ 0 completed   ↓ 3 failed attempts")
+        assert text(pilot).count("█") + text(pilot).count("▀") >= 3
 
 
 async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await says(pilot, "Needs attention", "import_catalog  failed 0s ago: ValueError: row 7 has no price")
-        await says(pilot, "PENDING", "RUNNING", "SLEEPING", "COMPLETED", "FAILED")
-        await says(pilot, "last 10m: 1 done  2 failed attempts", "charge_order", "resize_image")
+        await says(pilot, "Problems", "▲ import_catalog", "failed: ValueError", "READY", "resize_image")
+        await pilot.press("enter")
+        await says(pilot, "import_catalog failed 0s ago: ValueError: row 7 has no price")
         await pilot.press("enter")
         await says(pilot, "filter error:ValueError", "by error")
         await until(pilot, lambda: rows_shown(pilot) == 1)
-        await pilot.press("1", "tab", "tab")
-        assert len(table(pilot).keys) == 6
-        await pilot.press("enter")
-        await says(pilot, "filter name:", "queue:default")
-        await until(pilot, lambda: rows_shown(pilot) == 1)
-        await pilot.press("1", "shift+tab", "shift+tab")
+        await pilot.press("1")
         engine.requeue_task(shop.failed)
         await says(pilot, "has left the list")
         await tick(pilot, clock, 1)
-        await says(pilot, "has left the list", "import_catalog  failed")
+        await says(pilot, "has left the list", "failed: ValueError")
         await tick(pilot, clock, 6)
-        await gone(pilot, "import_catalog  failed")
+        await gone(pilot, "failed: ValueError")
 
 
 async def test_escape_leads_back_to_where_a_list_was_opened(
@@ -85,15 +78,15 @@ async def test_escape_leads_back_to_where_a_list_was_opened(
         reason = {"type": "KeyError", "message": "'day'"}
         engine.fail_run(run_id=task.run_id, reason=reason, claim_token=task.claim_token)
     async with running(path, clock) as pilot:
-        await says(pilot, "import_catalog  2 tasks failed")
-        await pilot.press("enter")
+        await says(pilot, "import_catalog ×2")
+        await pilot.press("enter", "enter")
         await says(pilot, "2 failed tasks", "filter error:KeyError")
         await pilot.press("enter")
         await says(pilot, "1 to 2", "filter state:failed")
         await pilot.press("escape")
         await says(pilot, "2 failed tasks", "filter error:KeyError")
         await pilot.press("escape")
-        await says(pilot, "Needs attention")
+        await says(pilot, "Problems")
         await pilot.press("6")
         await says(pilot, "2 failed tasks")
         await gone(pilot, "filter error:KeyError")
@@ -104,15 +97,9 @@ async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
 ) -> None:
     clock.advance(1800)
     async with running(path, clock, size=(200, 50)) as pilot:
-        await says(pilot, "last 10m: 0 done")
-        await pilot.press("t")
-        await says(
-            pilot, "1 done  2 failed attempts in 1h", "30 minutes ago", "3 in 1m ┤", "■ done", "■ failed"
-        )
-        await pilot.press("t")
-        await says(pilot, "1 done  2 failed attempts in 1d", "12 hours ago", "3 in 1h ┤")
-        await pilot.press("t")
-        await says(pilot, "last 10m: 0 done")
+        for done, failed, unit in ((1, 2, "min"), (1, 2, "h"), (0, 0, "10s"), (1, 2, "min")):
+            await says(pilot, f"↑ {done} completed   ↓ {failed} failed attempts   peak {done}/{unit}")
+            await pilot.press("t")
 
 
 async def test_the_counts_and_the_lists_of_one_look_agree_under_a_writer(
@@ -243,7 +230,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
         await pilot.press("enter", "escape", "1")
         assert monitor(pilot).trouble is None
         await pilot.resize_terminal(80, 24)
-        await says(pilot, "PENDING", "charge_order")
+        await says(pilot, "READY", "resize_image")
 
 
 async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_one_is_a_key_away(
@@ -309,22 +296,3 @@ async def test_no_color_leaves_glyphs_and_words(
             for strip in pilot.app.screen._compositor.render_strips()
             for segment in strip
         )
-
-
-async def test_the_overview_is_drawn_to_no_width_but_its_own(
-    path: Address, shop: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    widths: list[int] = []
-    show_problems = overview.ProblemTable.show_problems
-
-    def spy(self, snapshot, now, width: int, **options):
-        widths.append(width)
-        show_problems(self, snapshot, now, width, **options)
-
-    monkeypatch.setattr(overview.ProblemTable, "show_problems", spy)
-    monkeypatch.setattr(DuraApp, "tick", lambda self: None)
-    async with running(path, clock) as pilot:
-        await says(pilot, "FAILED")
-        await pilot.resize_terminal(100, 24)
-        await until(pilot, lambda: widths[-1] == 100)
-    assert set(widths) == {80, 100}

@@ -57,7 +57,7 @@ def line_of(pilot: Screen, word: str) -> int:
 
 
 def row_of(pilot: Screen, word: str) -> str:
-    return " ".join(text(pilot).splitlines()[line_of(pilot, word)].strip("│▌ ").split())
+    return " ".join(text(pilot).splitlines()[line_of(pilot, word)].strip("│┃▌ ").split())
 
 
 async def test_seven_problems_fit_on_a_small_screen_above_the_queues_and_the_running_tasks(
@@ -123,7 +123,7 @@ async def test_advice_says_where_a_key_works_and_keeps_the_commands_that_have_no
         "or run `dura release` if a worker is free": "or press X if a worker is free",
         "save them with `dura pause`; use `dura emit`": "save them with z in Queues; press e on the task",
         "resume each with `dura schedule PATH resume NAME`": "resume each with Z in Schedules",
-        "run `dura why shop.db 1f3a9c02` to see": "press enter to see",
+        "run `dura why shop.db 1f3a9c02` to see": "press enter on the task to see",
         "delete it with `dura schedule PATH delete NAME`": "delete it with `dura schedule PATH delete NAME`",
         "use `dura worker --lease`": "use `dura worker --lease`",
     }
@@ -237,7 +237,7 @@ async def test_the_last_of_many_problems_has_its_remedy_below_it(
         await says(pilot, "→ Resume")
         assert line_of(pilot, "→ Resume") == line_of(pilot, f"▲ {table(pilot).record.label}") + 2
         await pilot.press("k")
-        await says(pilot, "Problems  9 of 20", "Running")
+        await says(pilot, "Problems  9 of 20", "No task is running.")
 
 
 async def test_the_cursor_goes_to_the_first_problem_until_the_user_moves_it(

@@ -40,10 +40,9 @@ from dura.db.read_transaction import LAST_ROWID, OutOfTimeError, ReadTransaction
 from dura.db.statement import Statement, with_fragments
 from dura.errors import InvalidValue
 from dura.monitor.filter_sql import ERROR, IS_STEP, STEPS_DONE, containing, end_bound, matches, single_value
-from dura.monitor.lists.store.pools import lease_holders, renewing_workers
 from dura.monitor.lists.tasks.tasks import Caches, brief_rows, task_rows
 from dura.records import TASK_SORTS, Condition, Removable, StepCount, TaskPage, TaskQuery, TaskRow
-from dura.records.monitor.queries import BriefQuery, DueQuery, states_of_order
+from dura.records.monitor.queries import BriefQuery, states_of_order
 from dura.redaction import Redaction
 from dura.store.maintenance.retention import IS_KEPT, STORED_RULES, Cutoffs, rules_in
 from dura.store.queries.decode_rows import distinct, moment_of, record
@@ -81,7 +80,7 @@ def task_page(tx: ReadTransaction, query: TaskQuery, caches: Caches) -> TaskPage
     conditions = query.conditions
     if states := states_of_order(query):
         conditions += (Condition(field="state", values=states),)
-    search = _Search(tx, conditions, sort, skips_renewed=isinstance(query, DueQuery))
+    search = _Search(tx, conditions, sort)
     limit, sorted_of = min(query.limit, tx.at_most(_MAX_PAGE_TASKS)), None
     order = search.scan.name if sort in search.scan.sorts else sort
     after = _decode_page(query.after, order)
@@ -139,28 +138,11 @@ class _Scan(NamedTuple):
 
 
 class _Search:
-    """The tasks that meet some conditions, and the scan that finds them fastest.
+    """The tasks that meet some conditions, and the scan that finds them fastest."""
 
-    `skips_renewed` leaves out the running tasks whose leases are renewed in the background, as `is_renewed`
-    judges them. It needs a scan that has the run as `r`.
-    """
-
-    def __init__(
-        self,
-        tx: ReadTransaction,
-        conditions: Sequence[Condition],
-        sort: str = "",
-        *,
-        skips_renewed: bool = False,
-    ) -> None:
+    def __init__(self, tx: ReadTransaction, conditions: Sequence[Condition], sort: str = "") -> None:
         self._tx = tx
         self._matching, self._values = matches(tx, conditions)
-        if skips_renewed and (renewing := renewing_workers(tx, lease_holders(tx))):
-            self._matching = f"""({self._matching} AND NOT (
-                r.state = 'running' AND r.claim_expires_at > :read_at
-                AND r.claimed_by IN (SELECT value FROM json_each(:renewing))))
-            """  # noqa: S608 - the conditions bind their values
-            self._values |= {"read_at": tx.now, "renewing": json.dumps(sorted(renewing))}
         self.scan = self._choose_scan(conditions, sort)
 
     def first(self, limit: int, after: Key | None = None) -> tuple[list[int], Key | None]:
