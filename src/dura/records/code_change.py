@@ -89,5 +89,21 @@ class CodeChange:
         ]
 
 
+def code_change_in(stored: object) -> CodeChange | None:
+    """Return the change that the decoded JSON of a run's `unfit_payload` describes, or None."""
+    match stored:
+        case {
+            "change": {
+                "kind": str(kind),
+                "called": str(called),
+                "finished": str(finished),
+                "scope": str(scope),
+            }
+        } if kind in CallKind:
+            return CodeChange(kind=CallKind(kind), called=called, finished=finished, scope=scope)
+        case _:
+            return None
+
+
 def _literal(name: str) -> str:
     return json.dumps(name, ensure_ascii=False)

@@ -23,13 +23,15 @@ _PLACES: Final = {"pause": " in Queues", "resume": " in Queues"} | dict.fromkeys
 """Where the key of a command works, unless that is on a task."""
 
 
-def with_keys(advice: str, app: RunningApp, offered: Container[str]) -> Cell:
+def with_keys(advice: str, app: RunningApp, offered: Container[str], style: str = "") -> Cell:
     """Return the advice with keys in place of commands, as in `or press X if another worker is free`.
 
     `offered` has the names of the actions that apply to the row under the cursor. The key of any other action is
-    followed by the place where it works.
+    followed by the place where it works. `style` is that of the words around the keys.
     """
     pieces, done = list[tuple[str, str]](), 0
+    if app.operator.why_read_only is None:
+        advice = advice.replace("a requeue without --no-undo", "a requeue that does not resume")
     for found in _COMMAND.finditer(advice):
         command = found["command"]
         name = _ACTIONS.get(command, command)
@@ -37,8 +39,9 @@ def with_keys(advice: str, app: RunningApp, offered: Container[str]) -> Cell:
         if name in ACTIONS and app.operator.why_read_only is None:
             key = app.keymap.for_action(f"act('{name}')")
         if key:
-            place = "" if name in offered else _PLACES.get(command, " on the task")
+            place = "" if name in offered else _PLACES.get(command, " on that task")
+            place += " and the choice to resume" if "--no-undo" in found[0] else ""
             before = advice[done : found.start()] + ("press " if found["verb"] else "")
-            pieces += [(before, ""), (key, "bold blue"), (place, "")]
+            pieces += [(before, style), (key, "bold blue"), (place, style)]
             done = found.end()
-    return (*pieces, (advice[done:], ""))
+    return (*pieces, (advice[done:], style))

@@ -30,6 +30,8 @@ from dura.monitor.task.steps import Fact, givable_steps
 from dura.monitor.task.time_axis import Inks
 from dura.monitor.task.waterfall import BLOCKED, leading_key, waterfall
 from dura.records import Approval, Cause, Conversation, Progress, TaskDetail, TaskQuery, Want
+from dura_tui.actions.advice_keys import with_keys
+from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.selection import Target
 from dura_tui.app_protocol import dura_app
 from dura_tui.views.row_details import Room, cures, details, failure_of, in_full, parameters
@@ -224,9 +226,12 @@ class DetailView(View):
             set_title(self)
         lines += wrap(page_status(detail, now), width, by_words=True)[:2]
         for line in page_why(detail, now, dura_app(self).operator.path):
-            wrapped = wrap(line, width, by_words=True)
+            # Advice is about the last task of the chain, and the keys act on the first.
+            is_advice, offered = plain(line).startswith("→"), () if detail.why[1:] else ACTIONS
+            shown = with_keys(plain(line), dura_app(self), offered, FAINT) if is_advice else line
+            wrapped = wrap(shown, width, by_words=True)
             # The end of a chain of causes matters more than its middle. Advice is never cut.
-            if len(wrapped) > _MAX_WHY_LINES and not plain(line).startswith("→"):
+            if len(wrapped) > _MAX_WHY_LINES and not is_advice:
                 wrapped[1 : 2 - _MAX_WHY_LINES] = [cell("…")]
             lines += wrapped
         last = detail.attempts[-1] if detail.attempts else None

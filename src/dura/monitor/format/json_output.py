@@ -77,7 +77,7 @@ _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
     CountRow: ("replaced",),
     CheckpointRow: ("seems_waited",),
     Family: ("replaced", "groups"),
-    DeferredTasks: ("unfit_kind",),
+    DeferredTasks: ("unfit_kind", "code_change"),
     TaskDetail: ("holds_schedule", "code_change"),
     Waiter: ("kind", "subject"),
     FailureInfo: ("reason_text",),

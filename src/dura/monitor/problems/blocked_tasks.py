@@ -554,10 +554,10 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         sentence = (
             f"has no worker that knows this task{f'; {tasks_wait(holdup.tasks)}' if holdup.tasks > 1 else ''}"
         )
-        reason = "blocked: no worker knows this task"
+        reason, detail = "blocked: no worker knows this task", ""
         if end.note:
             sentence = f"has {some(holdup.tasks)} that no worker can run: {explain.cannot_run(end)}"
-            reason = "blocked: the code does not fit"
+            reason, detail = _why_unfit(end, snapshot)
         severity = Severity.CRITICAL if end.count or end.note else Severity.WARNING
         line = field_filter("id", *holdup.task_ids) or field_filter("name", end.name)
         return _problem(
@@ -565,6 +565,7 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
             end.name,
             sentence + blocks,
             reason=reason,
+            detail=detail,
             severity=severity,
             view="tasks",
             filter=line,
@@ -620,6 +621,14 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         detail=fate(last, now).removeprefix("; "),
     )
     return replace(problem, filter="", subject="") if is_everywhere else problem
+
+
+def _why_unfit(end: Reason, snapshot: Snapshot) -> tuple[str, str]:
+    """Return a row's reason and detail for blocked tasks. They leave out the cures, which must never be cut."""
+    change = next((each.code_change for each in snapshot.deferred if each.name == end.name), None)
+    if change is None:
+        return "blocked: the code does not fit", explain.cannot_run(end).partition(". ")[0]
+    return "blocked: the code has changed", printable(f"{change.called}, ahead of {change.finished}")
 
 
 def _of_sleeping(holdup: Holdup) -> Problem:

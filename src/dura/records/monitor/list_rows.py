@@ -775,6 +775,8 @@ class DeferredTasks:
     tasks: int
     unfit_kind: str | None = None
     """Internal: the same as `Reason.unfit_kind`."""
+    code_change: CodeChange | None = None
+    """Internal: the two calls that `unfit` names, if the tasks wait because their code has changed."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -121,10 +121,11 @@ async def test_advice_says_where_a_key_works_and_keeps_the_commands_that_have_no
 ) -> None:
     shown = {
         "or run `dura release` if a worker is free": "or press X if a worker is free",
-        "save them with `dura pause`; use `dura emit`": "save them with z in Queues; press e on the task",
+        "save them with `dura pause`; use `dura emit`": "save them with z in Queues; press e on that task",
         "resume each with `dura schedule PATH resume NAME`": "resume each with Z in Schedules",
-        "run `dura why shop.db 1f3a9c02` to see": "press enter on the task to see",
+        "run `dura why shop.db 1f3a9c02` to see": "press enter on that task to see",
         "delete it with `dura schedule PATH delete NAME`": "delete it with `dura schedule PATH delete NAME`",
+        "resume it with `dura requeue a.db 1f --no-undo`": "resume it with R on that task and the choice to resume",
         "use `dura worker --lease`": "use `dura worker --lease`",
     }
     async with running(path, clock) as pilot:

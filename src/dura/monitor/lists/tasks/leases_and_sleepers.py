@@ -50,6 +50,7 @@ from dura.records import (
     Sleeper,
     Want,
 )
+from dura.records.code_change import CodeChange, code_change_in
 from dura.records.monitor.pools import progress_of
 from dura.retry import MAX_DEFERRAL_SECONDS
 from dura.store.queries.decode_rows import field_of, json_of, moment_of, object_of, record
@@ -235,12 +236,19 @@ def deferred_tasks(tx: ReadTransaction) -> tuple[DeferredTasks, ...]:
     """
     rows = tx.rows(
         f"""
-        SELECT t.task_name AS name, r.unfit, max(r.unfit_kind) AS unfit_kind, COUNT(*) AS tasks {_DEFERRED}
+        SELECT t.task_name AS name, r.unfit, max(r.unfit_kind) AS unfit_kind, COUNT(*) AS tasks,
+               max(r.unfit_payload) AS unfit_payload {_DEFERRED}
         GROUP BY t.task_name, r.unfit ORDER BY tasks DESC
         """,
         (add_seconds(tx.now, MAX_DEFERRAL_SECONDS), _PERSISTENT_DEFERRALS),
     )
-    return tuple(record(DeferredTasks, row) for row in rows)
+    return tuple(record(DeferredTasks, row, code_change=_code_change(row)) for row in rows)
+
+
+def _code_change(row: Row) -> CodeChange | None:
+    """Return a run's stored change, unless a later worker has put the run back for another reason."""
+    change = code_change_in(json_of(row["unfit_payload"]))
+    return change if change and change.what() in str(row["unfit"]) else None
 
 
 def deferred_ids(tx: ReadTransaction, name: str, limit: int) -> tuple[str, ...]:
