@@ -219,7 +219,7 @@ def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
         sentence=f"is running{fate(last, now)}",
         reason="is running",
         detail=fate(last, now).removeprefix("; "),
-        since=last and (last.stopped_at or last.lost_at),
+        since=(last.stopped_at or last.lost_at) if last else None,
         view="workers",
         advice="start a worker",
     )
