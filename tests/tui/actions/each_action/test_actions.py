@@ -90,7 +90,7 @@ async def test_emit_completes_names_that_runs_wait_for(
         await says(pilot, "! Already emitted", "Only the first emit counts")
         await pilot.press("shift+tab")
         await type_over(pilot, "appr")
-        await says(pilot, "awaited, ↓ chooses", EVENT)
+        await says(pilot, "Awaited", "↑↓ choose", EVENT)
         await pilot.press("down")
         await says(pilot, "Wakes   ")
         await type_over(pilot, "nobody:waits")
