@@ -25,6 +25,7 @@ _SYNONYMS: Final = {
     "spawn": ("spawn",),
     "rerun": ("rerun",),
     "stack": ("stack",),
+    "log": ("logs", "output"),
     "quit": ("q!", "exit"),
 }
 """Other words by which people look for an action or a command."""
@@ -66,7 +67,7 @@ class Command:
 
 
 def offered_commands(
-    app: RunningApp, subjects: dict[str, Target | Selection], hints: Sequence[Hint]
+    app: RunningApp, subjects: dict[str, Target | Selection], hints: Sequence[Hint], *, has_task: bool
 ) -> Iterator[Command]:
     """Yield all commands.
 
@@ -74,6 +75,7 @@ def offered_commands(
         app: The monitor.
         subjects: For the name of each action, what it would be applied to.
         hints: The keys of the view that is shown.
+        has_task: Whether a task is open, or under the cursor.
     """
     keymap = app.keymap
     hinted = [action for _, _, action in hints]
@@ -82,7 +84,7 @@ def offered_commands(
         yield Command(
             group=Group.UNAVAILABLE if refusal else Group.ACTIONS,
             name=action.label,
-            about=printable(refusal or action.help[0].lower() + action.help[1:]),
+            about=printable(refusal or _lowered(action.help)),
             does=action.hint[2],
             key=keymap.first(action.hint[2]) or "",
             synonyms=_SYNONYMS.get(action.name, ()),
@@ -104,10 +106,12 @@ def offered_commands(
     for key in KEYS:
         if key.group != "Actions" and key is not FIND and not key.action.startswith("view("):
             shown = keymap.first(key.action) or ""
+            is_for_task = key.action == "log" and has_task
             yield Command(
-                group=Group.OTHERS,
-                name=key.name,
-                about=keymap.help(key),
+                group=Group.ACTIONS if is_for_task else Group.OTHERS,
+                is_suggested=is_for_task,
+                name=key.name.lower(),
+                about=_lowered(keymap.help(key)),
                 does=key.action,
                 key=shown,
                 synonyms=_SYNONYMS.get(key.action, ()),
@@ -119,3 +123,7 @@ def offered_commands(
         for kept in bookmarks.load(bookmarks.default_path()):
             name, line = printable(f"Filter: {kept.name}"), printable(f"{kept.view}  {kept.filter}")
             yield Command(group=Group.VIEWS, name=name, about=line, does=kept)
+
+
+def _lowered(sentence: str) -> str:
+    return sentence[:1].lower() + sentence[1:]

@@ -49,7 +49,7 @@ class HistoryView(View, can_focus=True):
         "home  moves the cursor to the first point.",
         "end  shows the values for the whole period.",
         "{page-back} {next-page}  move the cursor to the previous or next start of a pool.",
-        "{other-way}  switches the period between an hour, a day and a week.",
+        "{period}  switches the period between an hour, a day and a week.",
         "enter  lists the tasks with this name.",
     )
 
@@ -178,7 +178,7 @@ class HistoryView(View, can_focus=True):
     def hints(self) -> list[Hint]:
         return [
             ("enter", "tasks", "screen.open"),
-            ("t", PERIOD_WORDS[following(PERIOD_WORDS, self.period)], "screen.other_way"),
+            ("t", PERIOD_WORDS[following(PERIOD_WORDS, self.period)], "screen.period"),
             ("← →", "read values", "app.focus('history')"),
             *([("b", "pool start", "screen.page(-1)")] if self._starts else []),
             ("esc", "back", "screen.back"),
@@ -193,7 +193,7 @@ class HistoryView(View, can_focus=True):
     def open(self) -> None:
         self.post_message(View.ListTasks(TaskQuery(queue=self._queue, name=self._task_name)))
 
-    def toggle(self) -> bool:
+    def next_period(self) -> bool:
         self.period, self._moment = following(PERIOD_WORDS, self.period), None
         self.post_message(View.WantChanged())
         return True

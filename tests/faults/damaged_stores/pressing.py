@@ -120,7 +120,7 @@ async def found_commands(pilot: Screen) -> list[dialogs.Command]:
     finder = pilot.app.screen
     assert isinstance(finder, dialogs.Finder)
     await hit(pilot, "escape")
-    return [command for command in finder.commands if command.name != "Quit"]
+    return [command for command in finder.commands if command.name != "quit"]
 
 
 async def run_from_finder(pilot: Screen, command: dialogs.Command) -> None:

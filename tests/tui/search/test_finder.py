@@ -44,6 +44,14 @@ async def test_other_words_find_an_action_and_open_its_dialog(path, engine, cloc
     assert dump(path) == before
 
 
+async def test_logs_opens_the_log_of_the_task_under_the_cursor(path, engine, clock):
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "5", shop.failed)
+        await pilot.press("colon", *"logs", "enter")
+        await says(pilot, "Log of import_catalog")
+
+
 async def test_every_name_of_a_view_opens_the_place_of_its_contents(path, engine, clock):
     for name in VIEWS:
         engine.spawn_task(name=name, params=None)

@@ -240,9 +240,9 @@ async def test_the_help_of_each_view_names_the_keys_as_they_are(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
-    settings = parse("[keys]\nother-way = 'f6'\nwake = 'f7'", "c")
+    settings = parse("[keys]\njump = 'f6'\nwake = 'f7'", "c")
     async with running(path, clock, size=(130, 50), settings=settings) as pilot:
         await pilot.press("6", "question_mark")
-        await says(pilot, "f6  switches between grouping by error")
+        await says(pilot, "f6  offers to group the failures")
         await pilot.press("escape", "4", "question_mark")
         await says(pilot, "f7  wakes a task that is delayed")

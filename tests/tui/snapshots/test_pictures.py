@@ -56,7 +56,7 @@ _WAITING: Final = "◐ sleeping charge_order"
 
 VIEWS: Final = (
     *(Scene(view.name, view.key, wide=True) for view in VIEW_SPECS if view.name != "schedules"),
-    Scene("failures-by-step", "6 t"),
+    Scene("failures-by-step", "6 colon g r o u p enter"),
     Scene("detail", "5", _FAILED, "enter", wide=True),
     Scene("timeline", "t", wide=True),
     Scene("timeline-latest", "t"),

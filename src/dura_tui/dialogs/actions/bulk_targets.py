@@ -21,8 +21,8 @@ MAX_TARGETS: Final = 20_000
 """Maximum number of targets of one bulk action. The user must repeat the action for the rest."""
 
 _MIN_TARGET_ROWS, _MAX_TARGET_ROWS = 2, 8
-_MIN_OTHER_ROWS: Final = 19
-"""The rows of the screen that are kept for the frame, the fields, the plan and the confirmation."""
+_MIN_OTHER_ROWS: Final = 20
+"""The rows of the screen that are kept for the frame, the ways, the plan and the confirmation."""
 _MIN_ROWS_TO_WRAP: Final = 30
 """On a screen with fewer rows, each remark about the targets is cut to one line."""
 _KINDS_SHOWN: Final = 4
@@ -84,10 +84,10 @@ class Matches:
             for *start, (text, style) in remarks
         ]
 
-    def lines(self, taken: int) -> list[Cell]:
-        """Return a line for each of the first targets, and the remarks. `taken` rows are left to a list of ways."""
+    def lines(self) -> list[Cell]:
+        """Return a line for each of the first targets, and the remarks."""
         remarks = self._remarks()
-        spare = self._dialog.app.size.height - _MIN_OTHER_ROWS - len(remarks) - taken
+        spare = self._dialog.app.size.height - _MIN_OTHER_ROWS - len(remarks)
         rows = min(max(spare, _MIN_TARGET_ROWS), _MAX_TARGET_ROWS)
         named = self.targets if len(self.targets) <= rows else self.targets[: rows - 1]
         ids = [f" {short_id(each.task_id)}" if each.task_id else "" for each in named]

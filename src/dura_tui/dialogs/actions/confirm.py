@@ -513,8 +513,7 @@ class ActionDialog(Dialog[bool]):
         """Return the lines below the first sentence, which describe the targets."""
         if self.selection is not None:
             title = cell(self.fit_text(self.selection.title, rows=2))
-            taken = self.menu.option_count if self.menu.display else 0
-            return [title, *self.matches.lines(taken)] if self.found else [title]
+            return [title, *self.matches.lines()] if self.found else [title]
         [target], found = self.targets, []
         if target.title and not target.task_id and "{}" not in self.heading_pattern:
             self.make_room(cell_len(target.title))

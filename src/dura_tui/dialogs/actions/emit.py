@@ -393,8 +393,9 @@ class EmitDialog(ActionDialog):
             + (f", which times out in {countdown(each.timeout_at, self.now)}" if each.timeout_at else "")
             for each in waiters
         ]
-        beside = _BESIDE_NAME_CELLS + len(" 12345678")  # The time may wrap.
-        room = self.make_room(max(cell_len(str(label)) for label in labels) + beside) - beside
+        needed = max(cell_len(f"{label}{end}") for label, end in zip(labels, ends, strict=True))
+        # If the dialog cannot grow enough, the time wraps before a label is cut.
+        room = self.make_room(needed + _BESIDE_NAME_CELLS) - _BESIDE_NAME_CELLS - len(" 12345678")
         return [
             fact("" if place else "Wakes", (name, ""), (space + detail, "cyan"), (end, FAINT))
             for place, (label, end) in enumerate(zip(cut_labels(labels, room), ends, strict=True))

@@ -244,7 +244,7 @@ async def test_a_count_that_may_be_too_low_says_so(
         await until(
             pilot, lambda: all(part in unbroken(pilot) for part in ("3 3 ValueError", "1 1 MemoryError"))
         )
-        await pilot.press("t")
+        await pilot.press("colon", *"group", "enter")
         await until(pilot, lambda: "≥2 ≥2 ValueError before any step" in unbroken(pilot))
         assert "MemoryError" not in text(pilot)
 
@@ -405,7 +405,7 @@ async def test_a_group_repeats_steps_only_once_their_number_was_typed(
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert rows(path, "SELECT * FROM checkpoints") == []
         await until(pilot, lambda: "⁶Failures 1" in header(pilot))
-        await pilot.press("j", "t")
+        await pilot.press("j", "colon", *"group", "enter")
         await says(pilot, "by step", "sync before any step", "sync at load")
         assert rows_shown(pilot) == 2
         await until(pilot, lambda: table(pilot).keys[0] == "sync before any step")

@@ -84,7 +84,7 @@ async def test_the_engines_own_keys_are_only_read(
 ) -> None:
     engine.emit_event(event_name="x", actor="ann")
     async with running(path, clock) as pilot:
-        await pilot.press("7", "t")
+        await pilot.press("7", "colon", *"show", "enter")
         await go_to(pilot, "7", "namespace\0dura.schema")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).row_count == 1 and table(pilot).id == "state-keys")

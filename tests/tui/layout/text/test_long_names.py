@@ -80,7 +80,7 @@ async def test_both_rules_hold_in_every_view(path, engine, clock, size):
         engine.emit_event(event_name=event, payload=None, actor="ada")
     found = []
     async with running(path, clock, size=size) as pilot:
-        for keys in [*(spec.key for spec in VIEW_SPECS), "6 t", "7 slash t e n enter"]:
+        for keys in [*(spec.key for spec in VIEW_SPECS), "6 colon g r o u p enter", "7 slash t e n enter"]:
             await pilot.press(*keys.split())
             found += breaches(pilot)
         for words in "acme", "1203", "=50":

@@ -36,7 +36,7 @@ from tui.support.harness import (
 )
 
 SIZES = [(80, 24), (200, 50)]
-USUAL_WIDTH = 72
+USUAL_WIDTH = 76
 BOOKING = "travel.tasks.reservations.book_hotel_and_flight_for_customer"
 REVIEW = "billing.tasks.reviews.review_unusually_large_invoice"
 SHIPPING = "warehouse.tasks.shipping.ship_order_with_carrier"
@@ -143,7 +143,7 @@ async def test_every_dialog_shows_long_names_whole_or_tells_them_apart(
         await go_to_row(pilot, "4", "Is the amount right?")
         await visit("i", REVIEW)
         await go_to_row(pilot, "4", EVENTS[0])
-        await visit("e", REFUND, EVENTS[0], "wait_for_manager_approval")
+        await visit("e", REFUND, EVENTS[0])
         await visit("*e", *EVENTS, row=r"billing\.refund\S*8812\d", count=len(EVENTS))
 
         await pilot.press("7", "tab")

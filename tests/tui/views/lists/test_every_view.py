@@ -84,7 +84,7 @@ async def test_a_key_that_a_view_has_no_use_for_is_answered(
         for view_key, key, said in (
             ("1", "s", "cannot be sorted"),
             ("7", "S", "cannot be sorted"),
-            ("5", "t", "has only one layout"),
+            ("5", "t", "has no chart"),
         ):
             await pilot.press(view_key, key)
             await says(pilot, f"✗ this view {said}")

@@ -107,7 +107,7 @@ async def test_every_number_is_what_sql_finds(
             assert shown(pilot)["Chart"] == in_sql.chart(store, period)
 
         # What only the latest attempts are read for is exact, or says that it is a lower bound.
-        await pilot.press("6", "t")
+        await pilot.press("6", "colon", *"group", "enter")
         await says(pilot, "before any step")
         for line in shown(pilot)["LiveTable"]:
             tasks, attempts, name, *_ = line.replace("past", "0", 1).split()
