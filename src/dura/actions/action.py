@@ -15,6 +15,7 @@ from typing import Any, ClassVar, Final, Literal
 from dura.base.clock import to_text
 from dura.base.states import State
 from dura.errors import ActionRefused, EngineError
+from dura.monitor.format.cells import state_word
 from dura.monitor.format.json_output import escaped
 from dura.parsing.durations import exact_duration
 from dura.records import BulkAction, Emitted, Question, RegisteredTask, SentMessage, TaskRef, TaskRow
@@ -291,7 +292,7 @@ class Request(ABC):
         if action.states and target.task_id is None:
             return "no task under the cursor"
         if action.states and target.state not in action.states:
-            return f"{action.needs}: {target.title} is {target.state}"
+            return f"{action.needs}: {target.title} is {state_word(target.state or '')}"
         return None
 
     @classmethod

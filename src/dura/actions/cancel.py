@@ -18,6 +18,7 @@ from dura.actions.action import (
 from dura.actions.task_request import PlannedRequest, with_plan
 from dura.base.states import LIVE, TERMINAL, State
 from dura.errors import StoreError, TaskNotFound
+from dura.monitor.format.cells import state_word
 from dura.records.action_previews import Fate, Plan
 from dura.store.operators.task_with_run import Seen
 lazy from dura.db.backend import Backend
@@ -165,7 +166,11 @@ def _cancelled(engine: DurableEngine, target: Target, plan: Plan | None, *, undo
     notice = "; its function stops at its next call to dura" if target.state == State.RUNNING else ""
     if not undoes:
         return with_plan(
-            Outcome(f"cancelled {target.title}", detail=f", which was {target.state}{notice}"), plan, engine
+            Outcome(
+                f"cancelled {target.title}", detail=f", which was {state_word(target.state or '')}{notice}"
+            ),
+            plan,
+            engine,
         )
     what = "will be cancelled once a worker has run its undo steps, if any"
     if plan is not None and (plan.task.irreversible or plan.task.is_copy or plan.task.in_doubt):

@@ -257,7 +257,7 @@ class Requeue(PlannedRequest):
             text = f"{target.title} has run its undo steps, so it starts from scratch as task {ref.task_id}"
         else:
             others = f" and {plural(len(family), 'descendant')}" if family else ""
-            state = "pending" if plan is None or plan.task.due_at is None else "not due yet"
+            state = "ready" if plan is None or plan.task.due_at is None else "not due yet"
             others += "" if self.undo else " without running its undo steps"
             text = f"requeued {target.title}{others}: it is {state}"
         return Outcome(text, task=ref, family=family)

@@ -15,6 +15,7 @@ from dura.cli.run_action import require_yes
 from dura.engine import actor_of
 from dura.filters import to_line
 from dura.monitor.filter_sql import end_bound
+from dura.monitor.format.cells import state_word
 from dura.records import Condition, TaskQuery
 from dura.records.monitor.queries import StoredState
 from dura.store.maintenance import erase_tasks
@@ -130,7 +131,7 @@ def _report(
     elif removable or staying:
         say(f"{'would remove' if args.dry_run else 'removed'} {plural(len(tasks), 'task')}")
         for line in first_lines(
-            [f"kept {task.name} {task.task_id} ({task.state}): {why}" for task, why in staying]
+            [f"kept {task.name} {task.task_id} ({state_word(task.state)}): {why}" for task, why in staying]
         ):
             note(line)
         if kept:

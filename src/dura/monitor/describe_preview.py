@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from dura.base.text.display import number, plural, printable, short_id
 from dura.base.text.shell_quoting import command, quoted_path
+from dura.monitor.format.cells import state_word
 from dura.monitor.format.format_values import at_with_zone
 from dura.records.action_previews import Fate, Plan, RerunPlan, TaskPlan
 
@@ -242,7 +243,7 @@ def _fate(task: TaskPlan, now: datetime) -> str:
         case Fate.CANCELLED:
             return f"be cancelled without running {undo_steps}" if undo_steps else "be cancelled"
         case Fate.STAYS_ENDED:
-            return f"stay {task.state}"
+            return f"stay {state_word(task.state)}"
         case Fate.GOES_ON:
             return "continue"
 

@@ -110,7 +110,7 @@ TABS: Final = (
         filter=ViewFilter(
             (*_RUN_FIELDS, "event"),
             "part of a task, a question or an event",
-            "name:import_* event:approved* age>1h",
+            "name:import_* event:approved*",
         ),
     ),
     ViewSpec(

@@ -17,6 +17,7 @@ from typing import Any, Final
 from dura.base.states import LIVE, State
 from dura.base.text.display import plural, printable
 from dura.filters import to_line
+from dura.monitor.format.cells import state_word
 from dura.records import Condition, FailureGroup, FailureKey, Snapshot, TaskQuery, TaskRow, Want
 from dura.records.monitor.queries import states_of_order
 from dura_tui.actions.selection import Found, Selection, Target
@@ -139,11 +140,10 @@ def _describe_change(target: Target, row: TaskRow | None) -> str:
     """Describe how the task has changed since it was shown, such as `removed`; empty if it is unchanged."""
     if row is None:
         return "removed"
+    state = state_word(row.state)
     if (target.state, target.run_id) in ((row.state, row.run_id), (None, row.run_id)):
-        if target.claim_token is None or target.claim_token == row.claim_token:
-            return ""
-        return f"{row.state}, claimed again"
-    return row.state if row.run_id == target.run_id else f"{row.state}, in a later attempt"
+        return "" if target.claim_token in (None, row.claim_token) else f"{state}, claimed again"
+    return state if row.run_id == target.run_id else f"{state}, in a later attempt"
 
 
 def _targets(rows: Sequence[Any]) -> tuple[Target, ...]:

@@ -101,7 +101,7 @@ def test_a_held_time_is_shown_and_becomes_a_warning_whose_advice_works(sandbox, 
     found = row(app)
     assert facts(found)[-2:] == [
         "holds its due times since 2026-01-01 11:00:00 UTC",
-        f"because task {found.recent[0].task_id} is still pending",
+        f"because task {found.recent[0].task_id} is still ready",
     ]
     assert (found.next_at.hour, problems(app)) == (12, [])
     with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:

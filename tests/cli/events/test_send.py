@@ -79,7 +79,7 @@ def test_watching_prints_only_the_answer_to_this_message(
     dura: Command, path, chat: Chat, monkeypatch
 ) -> None:
     late = dura("send", path, chat.task_id, "one", "--watch", "--timeout", "0")
-    assert (late.code, "is still pending" in late.err) == (1, True)
+    assert (late.code, "is still ready" in late.err) == (1, True)
     chat.work()
     # The worker runs whenever the command pauses.
     monkeypatch.setattr(

@@ -95,7 +95,7 @@ async def test_every_list_of_runs_is_filtered_by_fields(
         await until(pilot, lambda: table(pilot).keys == ("event\0catalog.ready",))
         await pilot.press("3")
         await type_filter(pilot, "web2")
-        await says(pilot, "0 workers", "filter web2")
+        await says(pilot, "0 match", "filter web2")
         await pilot.press("2")
         await type_filter(pilot, "def")
         await until(pilot, lambda: table(pilot).keys == ("default",))
@@ -293,7 +293,7 @@ async def test_a_click_on_a_header_sorts_by_it(path: Address, shop: Shop, clock:
         own = names(pilot)
         await pilot.pause()
         left, top = table(pilot).region.offset
-        at = text(pilot).splitlines()[top].index("TASK") - left
+        at = text(pilot).splitlines()[top].index("Sleeping") - left
         await pilot.click("#sleeping LiveTable", offset=(at, 0))
         await says(pilot, "sort name", "TASK▴")
         assert names(pilot) == sorted(own)
@@ -510,7 +510,7 @@ async def test_the_monitor_begins_where_it_is_told(path: Address, shop: Shop, cl
 
 
 WRONG: tuple[tuple[str | None, str | None, str | None, str], ...] = (
-    ("failure", None, None, "there is no view 'failure': use one of overview, leases"),
+    ("failure", None, None, "there is no view 'failure': use one of overview, queues"),
     ("failures", "name:a step:x", None, "this list has no field step"),
     (None, "state:nope", None, "no state 'nope'"),
     ("failures", None, "colour", "the failures view cannot be sorted by 'colour': use one of failed"),

@@ -64,7 +64,7 @@ async def test_the_list_narrows_after_a_pause_and_escape_brings_it_back(
         await pilot.press("slash", *"crm")
         await until(pilot, lambda: table(pilot).keys == (shop.backed_off,))
         assert " / crm" in text(pilot)
-        assert last_line(pilot) == " enter keep  tab complete  ^u clear  esc back"
+        assert last_line(pilot) == " enter keep   tab complete   ^u clear   esc back"
         await pilot.click(offset=(last_line(pilot).index("back"), 23))
         await until(pilot, lambda: (table(pilot).keys, table(pilot).key) == before)
         await says(pilot, "1 marked", "? help")

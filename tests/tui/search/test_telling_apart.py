@@ -57,6 +57,7 @@ async def test_lists_of_runs_show_the_parameters_that_differ_and_explain_a_mista
     async with running(path, clock, size=(80, 24)) as pilot:
         for key, name in (("3", "runs"), ("4", "sleeps"), ("4", "waits"), ("6", None)):
             await pilot.press(key)
+            view(pilot).set_filter(f"name:{name}" if name else "")  # A filtered list does not fold.
             if name:
                 await says(pilot, f"{name} row=17", f"{name} row=18")
             assert "s3cret" not in text(pilot)

@@ -118,4 +118,4 @@ def test_a_failed_attempt_and_a_requeue_name_the_round(engine: DurableEngine, cl
     assert max(failed.values()) > 1
     engine.cancel_task(task_id, undo=False)
     outcome = Requeue(target=Target(task_id=task_id, name="watch")).call(engine, "ann", None)
-    assert outcome.text.endswith("it is pending")
+    assert outcome.text.endswith("it is ready")

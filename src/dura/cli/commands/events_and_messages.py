@@ -40,7 +40,7 @@ from dura.cli.run_action import Matching, act, act_on_tasks, confirmed, report
 from dura.errors import ActionRefused, InvalidValue, StoreBusy, StoreError
 from dura.filters import to_line
 from dura.monitor import Monitor
-from dura.monitor.format.cells import plain
+from dura.monitor.format.cells import plain, state_word
 from dura.monitor.format.format_values import details, json_lines
 from dura.monitor.format.json_output import document
 from dura.monitor.lists.tasks.events_and_approvals import EVENTS, QUESTIONS, heading, wanted
@@ -336,7 +336,7 @@ def _show(args: Namespace, found: Found, asked: tuple[Question, ...], now: datet
         say_json(document(task_id=found.task.task_id, questions=asked))
     elif not asked:
         raise CommandFailed(
-            f"task {found.task.task_id} has no open question: it is {found.task.state}. `dura task` shows "
+            f"task {found.task.task_id} has no open question: it is {state_word(found.task.state)}. `dura task` shows "
             "earlier answers."
         )
     else:
@@ -555,7 +555,7 @@ def _conclude(args: Namespace, detail: TaskDetail, sent: SentMessage, waited: fl
     state = next((each.state for each in messages if each.number == sent.number), MessageState.READ)
     if waited is not None:
         raise CommandFailed(
-            f"the message was sent, but task {task.task_id} is still {task.state} after "
+            f"the message was sent, but task {task.task_id} is still {state_word(task.state)} after "
             f"{duration(waited)}.\n"
             f"To see why, run `dura why {where}`."
         )

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from dura.base.text.display import plural, printable
+from dura.monitor.format.cells import state_word
 from dura.monitor.format.format_values import ago
 from dura.monitor.problems.failed_tasks import undone_remedy
 from dura.monitor.problems.problem import (
@@ -160,7 +161,7 @@ def _stuck(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 yield replace(problem, view="tasks", filter="", task_id=row.held_for.task_id)
         elif (task := row.skipped_for) is not None:
             skipped = plural(row.skipped_in_a_row, "due time")
-            what = f"has skipped {skipped} in a row: its previous task is still {task.state}"
+            what = f"has skipped {skipped} in a row: its previous task is still {state_word(task.state)}"
             yield warning(row.name, what, view="tasks", filter="", task_id=task.task_id)
     for group in (each for each in snapshot.added_schedules if each.stuck):
         count = bound(group.stuck, capped=group.stuck_capped)

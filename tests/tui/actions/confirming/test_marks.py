@@ -113,7 +113,7 @@ async def test_marked_rows_that_moved_on_are_left_out_and_told_and_the_number_is
         engine.requeue_task(many[1])
         await says(pilot, "* 3 marked, 2 of them not listed here")
         await pilot.press("w")
-        await says(pilot, " 1 task", "left out (changed meanwhile)", "1 pending")
+        await says(pilot, " 1 task", "left out (changed meanwhile)", "1 ready")
         await confirm(pilot, "")
     assert {task for task, state in states(path).items() if state == "sleeping"} == {many[1], *many[3:]}
     assert [entry["target"] for entry in audit(path)] == [many[2]]

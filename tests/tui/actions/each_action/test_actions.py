@@ -173,7 +173,7 @@ async def test_requeue_offers_which_steps_to_keep(
         await pilot.press(*["2"] * (downs == 3), "enter")
         await says(pilot, LIT, forecast)
         await pilot.press("r", *"fixed", "enter", "y")
-        await says(pilot, "✓ requeued import_catalog", "it is pending", "○ ready")
+        await says(pilot, "✓ requeued import_catalog", "it is ready", "○ ready")
     assert (run_of(path, shop.failed)["state"], run_of(path, shop.failed)["attempt"]) == ("pending", 2)
     found = rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY 1", shop.failed)
     assert [name for (name,) in found] == kept

@@ -1,5 +1,6 @@
 """Lists use their room: a short one has its task's page below it, and columns and names say what differs."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -36,10 +37,6 @@ def below(pilot: Screen) -> str:
     if lines and lines[0].startswith("╭─ Task ──"):
         return "\n".join(line[1:-1].rstrip() for line in lines[1:-1])
     return "\n".join(lines[1:]) if lines and lines[0].startswith("─ Task ──") else ""
-
-
-def step_column(pilot: Screen) -> int:
-    return [column.label for column in table(pilot).all_columns].index("STEP")
 
 
 async def test_a_short_list_has_the_page_of_its_task_below_it_and_keeps_the_keys(
@@ -90,7 +87,7 @@ async def test_an_approver_sees_the_details_of_the_selected_question(
         engine.spawn_task(name="refund", params=None)
         ask(engine, claim(engine), "Refund?", {"type": "boolean"}, details={"reason": reason})
         clock.advance(1)
-    async with running(path, clock) as pilot:
+    async with running(path, clock, size=(120, 35)) as pilot:
         await pilot.press("4")
         assert '"reason": "damaged"' in below(pilot)
         await pilot.press("j")
@@ -108,17 +105,19 @@ async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_wh
         clock.advance(pause)
     async with running(path, clock) as pilot:
         await pilot.press("3")
-        await says(pilot, "EXPIRES IN")
-        assert "AT EXPIRY" not in text(pilot)
-        hangs = [("hangs", "bold red") in row.cells[step_column(pilot)] for row in table(pilot).rows.values()]
+        await says(pilot, "PROGRESS")
+        assert "fails" not in text(pilot)
+        hangs = [
+            "■ hangs for 3h" in line for line in text(pilot).splitlines() if re.match(r". +[├└] label", line)
+        ]
         assert hangs == [True, True, False]
         engine.spawn_task(name="fragile", params=None, max_reclaims=0)
         claim(engine)
         await tick(pilot, clock, 1)
-        await says(pilot, "AT EXPIRY", "fails", "runs again")
+        await says(pilot, "s fails")
 
 
-async def test_a_task_in_backoff_is_retrying_on_the_screen_and_sleeping_for_filters_and_pipes(
+async def test_a_task_in_backoff_is_retrying_in_text_and_sleeping_for_filters(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
@@ -128,7 +127,7 @@ async def test_a_task_in_backoff_is_retrying_on_the_screen_and_sleeping_for_filt
         await says(pilot, "1 to 3 of 3", "↻ retrying")
         snapshot, task = view(pilot).snapshot, table(pilot).records[shop.backed_off]
     assert snapshot is not None
-    assert plain(TASKS.cells(task, CellContext(snapshot, full_ids=True))[0]) == "◐ sleeping"
+    assert plain(TASKS.cells(task, CellContext(snapshot, full_ids=True))[0]) == "↻ retrying"
 
 
 async def test_names_that_are_cut_keep_the_part_that_differs(
@@ -139,26 +138,24 @@ async def test_names_that_are_cut_keep_the_part_that_differs(
         name = f"bookshelf.services.background.of_the_night.tasks.{end}"
         engine.spawn_task(name=name, params={"book": 7}, available_after=timedelta(hours=1))
     async with running(path, clock) as pilot:
-        for key in "34":
+        for key in "45":
             await pilot.press(key)
-            rows = "\n".join(text(pilot).splitlines()[table(pilot).region.y + 1 :][:3])
+            rows = "\n".join(text(pilot).splitlines()[table(pilot).region.y + 1 :][:4])
             assert all(end in rows for end in ends), rows
 
 
-@pytest.mark.parametrize("key", ["3", "4"], ids=["leases", "sleeping"])
-async def test_a_bar_drains_until_the_deadline_and_moves_no_column(path, engine, clock, key) -> None:
+async def test_a_bar_drains_until_the_lease_ends_and_moves_no_column(path, engine, clock) -> None:
     engine.spawn_task(name="load", params=None)
-    claim(engine, timeout_secs=121)
-    engine.spawn_task(name="load", params=None, available_after=timedelta(seconds=121))
-    async with running(path, clock, size=(150, 24)) as pilot:
-        await pilot.press(key)
+    claim(engine, timeout_secs=120)
+    async with running(path, clock) as pilot:
+        await pilot.press("3")
         header = text(pilot).splitlines()[table(pilot).region.y]
         for seconds, shown in (
-            (0, "2m 01s  ━━━━━━━━━━"),
-            (67, "54s     ━━━━╸·····"),
-            (53, "1s      ╸·········"),
-            (3, "overdue 2s"),
+            (0, f"{'━' * 15} 2m 00s"),
+            (64, f"{'━' * 7}{'─' * 8}    56s"),
+            (55, f"━{'─' * 14}   ▲ 1s"),
+            (3, "■ overdue 2s"),
         ):
             await tick(pilot, clock, seconds)
-            await says(pilot, f"\n {shown:<19}")
+            await says(pilot, f"  {shown}")
             assert text(pilot).splitlines()[table(pilot).region.y] == header

@@ -24,10 +24,10 @@ async def test_trouble_that_no_commit_tells_of_is_shown_above_a_list_and_a_task(
         await pilot.press("5")
         assert "✓ no problems" in title(pilot)
         clock.advance(3_600)
-        await until(pilot, lambda: "■ critical" in title(pilot))
+        await until(pilot, lambda: "■ 1 critical" in title(pilot))
         await pilot.press("enter")
         assert monitor(pilot).main.shown == "detail"
-        assert "■ critical" in title(pilot)
+        assert "■ 1 critical" in title(pilot)
 
 
 async def test_a_verdict_that_is_overdue_is_not_shown_though_the_list_is_live(

@@ -1,4 +1,4 @@
-"""No name is cut while its row has room, and numbers stay aligned."""
+"""Names get their room before other texts do."""
 
 import pytest
 
@@ -24,22 +24,6 @@ def measured(columns, *rows):
 def test_a_name_gets_what_other_columns_only_reserve():
     needs, _ = measured((TASK, STEPS, NOW, AGE), (45, 1, 15, 3))
     assert needs.widths(79)[0] == 45
-
-
-def test_a_name_takes_the_blank_cells_of_its_row_if_it_is_then_whole():
-    needs, (fitting, too_long, _) = measured(
-        (TASK, STEPS, NOW, AGE), (40, 1, 15, 3), (70, 1, 15, 3), (5, 11, 70, 3)
-    )
-    widths = needs.widths(79)
-    shifted = needs.row_widths(widths, fitting)
-    assert widths[0] < shifted[0] == 40
-    assert (sum(shifted.values()), shifted[3]) == (sum(widths.values()), widths[3])
-    assert needs.row_widths(widths, too_long) == widths
-
-
-def test_a_label_and_its_text_share_their_width_row_by_row():
-    needs, rows = measured((Column("", 20, reserved=20), Column("", fills=True)), (90, 5), (5, 90))
-    assert [needs.row_widths(needs.widths(80), row)[0] for row in rows] == [71, 20]
 
 
 @pytest.mark.parametrize(("name", "is_shown"), [(30, True), (70, False)])

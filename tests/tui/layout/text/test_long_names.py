@@ -15,8 +15,6 @@ from tui.support.harness import caught_up, monitor, running, table, text, tick
 
 pytestmark = pytest.mark.sqlite
 
-COUNTDOWN_WITH_BAR = 18
-
 
 def drawn_rows(shown):
     """Return the whole and the drawn text of each visible cell, by row and by column."""
@@ -26,8 +24,10 @@ def drawn_rows(shown):
             continue
         line, left, row = lines[region.y + y], region.x, {}
         cells = shown.rows[shown.keys[index]].cells
-        for column, width in shown._needs.row_widths(shown._widths, cells).items():
-            row[column] = plain(cells[column]), line.crop(left, left + width + 2).text.strip()
+        if shown._spans(cells):
+            continue
+        for column, width in shown._widths.items():
+            row[column] = plain(cells[column]), line.crop(left, left + width + 2).text.strip("▌ ")
             left += width + 2
         rows.append(row)
     return rows
@@ -38,9 +38,9 @@ def needless_cuts(shown, rows):
     cut = [whole for row in rows for whole, drawn in row.values() if whole.strip() not in drawn]
     for index in rows[0] if cut else ():
         column = shown.all_columns[index]
-        texts = [plain(row.cells[index]) for row in shown.rows.values()]
+        texts = [plain(row.cells[index]) for row in shown.rows.values() if not shown._spans(row.cells)]
         # A column keeps the width of its title, and what it reserves so that it does not move.
-        kept = [column.reserved, column.width * column.right, COUNTDOWN_WITH_BAR * bool(column.deadline)]
+        kept = [len(plain(shown.heading)), column.reserved, column.width * column.right]
         if shown.width_of(index) > max(len(shown._titles[index]) + 1, *kept, *map(cell_len, texts)):
             yield f"{cut[0]!r} is cut, but the column {column.label!r} has room"
 
@@ -85,8 +85,6 @@ async def test_both_rules_hold_in_every_view(path, engine, clock, size):
             found += breaches(pilot)
         for words in "acme", "1203", "=50":
             await open_row(pilot, words)
-            found += breaches(pilot)
-            await pilot.press("t")
             found += breaches(pilot)
             await pilot.press("escape")
     assert not found, "\n".join(found)

@@ -50,7 +50,7 @@ from dura.records import (
     Throughput,
     WorkerRow,
 )
-from dura_tui.settings.view_registry import VIEW_SPECS, VIEWS
+from dura_tui.settings.view_registry import VIEW_SPECS
 from dura_tui.views import timeline
 from dura_tui.widgets.live_table import LiveTable, Row
 from support.runner.searching import SOAK
@@ -236,12 +236,14 @@ TIMES: Final = re.compile(
 )
 """Columns that tell a time."""
 
+DRAWN = [view.name for view in VIEW_SPECS]
+
 
 def look_at(rows: list[Row[Any]], shown: LiveTable[Any]) -> None:
-    """Each row has a cell for each column, of one line that a terminal can take, and no time is below zero."""
+    """Each row has one cell, or one for each column, of one line that a terminal can take, and no time is below zero."""
     for row in rows:
-        assert len(row.cells) == len(shown.all_columns)
-        for column, cell in zip(shown.all_columns, row.cells, strict=True):
+        assert len(row.cells) in (1, len(shown.all_columns))
+        for column, cell in zip(shown.all_columns, row.cells, strict=False):
             said = cells.plain(cell)
             assert not HARMFUL.search(said), (column.label, said)
             for _, style in cell:
@@ -261,9 +263,9 @@ async def test_every_view_shows_any_look_at_a_store(
     # Else Hypothesis draws and discards fifty snapshots as too large for each one that it keeps.
     monkeypatch.setattr("hypothesis.internal.conjecture.engine.BUFFER_SIZE", 2**18)
     async with running(path, clock, size=size) as pilot:
-        await until(pilot, lambda: {*VIEWS, "detail", "history"} <= set(monitor(pilot).main.panes.views))
+        await until(pilot, lambda: {*DRAWN, "detail", "history"} <= set(monitor(pilot).main.panes.views))
         views = monitor(pilot).main.panes.views
-        assert set(views) == {*VIEWS, "detail", "history"}
+        assert set(views) == {*DRAWN, "detail", "history"}
 
         @settings(max_examples=30 if SOAK else 10, **FEW)
         @given(any_of(Snapshot), MOMENTS)

@@ -7,7 +7,6 @@ from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.monitor.format.table import CellContext
 from dura.monitor.format.task_labels import task_name
-from dura.monitor.lists.store.workers import lease_cells, lost_cells
 from dura.monitor.lists.tasks.events_and_approvals import APPROVALS
 from dura.monitor.lists.tasks.leases_and_sleepers import SLEEPING
 from dura.monitor.problems.collect import problems
@@ -57,7 +56,7 @@ async def test_an_order_keeps_its_name_and_its_attempt_from_the_overview_to_the_
     async with running(path, clock) as pilot:
         await says(pilot, "order order-4711", "attempt 2 of 7")
         await pilot.press("4")
-        await says(pilot, "↻ retrying", "order order-4711", "in step charge", "attempt 2 of 7")
+        await says(pilot, "↻ order order-4711", "attempt 2 of 7", "retries")
         await pilot.press("enter")
         await says(pilot, f"order order-4711 {short}", "attempt 2 of 7 starts in")
         await pilot.press("w")
@@ -96,7 +95,7 @@ def test_a_question_is_no_event(path, engine, clock):
     ask(engine, claim(engine), "Ship it?", {"type": "boolean"}, timeout=4 * 3600)
     clock.advance(60)
     found = read(path, clock, sleepers=1, task_id=task_id)
-    assert column(SLEEPING, "CAUSE", found) == ["◆ answer"]
+    assert column(SLEEPING, "CAUSE", found) == ["? needs you"]
     assert "waits for an answer, 3h 59m left: Ship it?" in plain(summary(found.task, found.taken_at)[1])
 
 
@@ -151,18 +150,18 @@ def test_a_chain_names_its_tasks_only_on_the_screen_and_hides_secrets(app, path,
             assert (MARK in said, holder in said) == (named, not named)
 
 
-def test_held_and_lost_runs_are_named_without_secrets(path, engine, clock):
+async def test_held_and_lost_runs_are_named_without_secrets(path, engine, clock):
     engine.spawn_task(name="login", params={"password": "hunter2"})
     claim(engine, worker_id="first", timeout_secs=10)
     clock.advance(60)
     claim(engine, worker_id="second")
     snapshot = read(path, clock, workers=True, leases=1)
-    first, second = sorted(snapshot.workers, key=lambda each: each.worker_id)
-    context, name = CellContext(snapshot, clock()), task_name(snapshot.leases[0])
+    name = task_name(snapshot.leases[0])
     assert MARK in name
     assert "hunter2" not in repr(snapshot)
-    for row in (lost_cells(first.lost[0], context), lease_cells(second.holding[0], context)):
-        assert name in "".join(map(plain, row))
+    async with running(path, clock) as pilot:
+        await pilot.press("3")
+        await says(pilot, f"└ {name}", f"second took over {name}")
 
 
 def test_relatives_are_named_as_in_the_lists(app, path, engine, clock):

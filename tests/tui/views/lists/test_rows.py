@@ -122,7 +122,7 @@ async def test_a_long_error_gets_the_room_and_leaves_its_countdown_whole(path, e
         await says(pilot, f"{message}; next in 15m")
         assert "QUEUE STEPS NOW" in " ".join(text(pilot).split())
         engine.spawn_task(name="hook", params=None, priority=3)
-        await says(pilot, "PRIORITY", " RUNS ")
+        await says(pilot, "PRIORITY", " ATTEMPT ")
 
 
 def test_errors_that_differ_only_in_a_time_are_one() -> None:
@@ -161,7 +161,7 @@ def test_a_row_without_a_reported_step_says_where_its_task_is(
     assert f"| {words} |" in listed(tasks_with(), path, clock)
 
 
-@pytest.mark.parametrize(("key", "label"), [("3", "EXPIRES IN"), ("5", "NOW"), ("3", "DOING")])
+@pytest.mark.parametrize(("key", "label"), [("3", "PROGRESS"), ("5", "NOW")])
 async def test_no_column_moves_when_a_step_begins(path, engine, clock, key, label) -> None:
     task = started(engine, name="load")
     async with running(path, clock) as pilot:

@@ -2,9 +2,7 @@
 
 import pytest
 
-from dura import Dura, DurableEngine, Monitor
-from dura.records import Want
-from dura_tui.widgets.title_and_footer import tabs
+from dura import Dura, DurableEngine
 from support.processes.scheduling import scheduled
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
@@ -12,17 +10,6 @@ from tui.support.button import LIT
 from tui.support.harness import go_to, running, says, table, until
 
 pytestmark = pytest.mark.server_screen
-
-
-def test_the_tab_of_schedules_is_dimmed_until_a_store_has_some(path: Address, engine: DurableEngine) -> None:
-    def offered() -> list[str]:
-        with Monitor(path) as monitor:
-            snapshot = monitor.snapshot(Want(waiting=True))
-        return [tab.name for tab in tabs(snapshot) if not tab.is_empty]
-
-    assert "schedules" not in offered()
-    scheduled(engine)
-    assert "schedules" in offered()
 
 
 async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
@@ -41,7 +28,7 @@ async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
         for key, question, then in (
             ("z", f"{LIT}Pause", "‖ paused"),
             ("Z", f"{LIT}Resume", "z pause"),
-            ("N", f"{LIT}Run", "pending 0s ago"),
+            ("N", f"{LIT}Run", "ready 0s ago"),
         ):
             await pilot.press(key)
             await says(pilot, question)

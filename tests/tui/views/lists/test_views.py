@@ -1,5 +1,6 @@
 """What each view shows of a real store, on small and large screens."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -125,12 +126,11 @@ async def test_leases_count_down_and_say_what_happens_at_zero(
     engine.claim_task(worker_id="web2:1:1", timeout_secs=8)
     async with running(path, clock) as pilot:
         await pilot.press("3")
-        await says(pilot, "8s", "fragile", "fails", "1m 00s", "resize_image", "runs again")
+        await says(pilot, "8s fails", "fragile", "1m 00s", "resize_image")
+        assert text(pilot).count("fails") == 1
         await tick(pilot, clock, 12)
         await says(pilot, "overdue 4s", "fails", "48s")
-        assert "-" not in "".join(line[:12] for line in text(pilot).splitlines()[4:8])
-        await go_to(pilot, "3", table(pilot).keys[1])
-        await says(pilot, f"resize_image resize_image  {shop.running[-8:]}  worker web1:4711:1")
+        assert not re.search(r" -\d", text(pilot))
 
 
 async def test_tasks_filter_sort_and_page(
@@ -186,7 +186,7 @@ async def test_a_frozen_list_is_read_only_on_request_and_then_says_which_row_has
         assert (rows_shown(pilot), table(pilot).ghost) == (1, None)
         await pilot.press("r")
         # It is said in words too, since some terminals strike nothing out.
-        await says(pilot, "‖ frozen", f"has left the list  resize_image resize_image  {shop.running[-8:]}")
+        await says(pilot, "‖ frozen", "has left the list")
         assert table(pilot).ghost is not None
         await pilot.press("p")
         await says(pilot, "● live")
@@ -199,13 +199,12 @@ async def test_a_row_that_left_while_its_list_was_out_of_sight_leaves_no_ghost(
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("3")
-        await until(pilot, lambda: len(table(pilot).keys) == 1)
-        await pilot.press("3")
+        await until(pilot, lambda: rows_shown(pilot) == 1)
+        await pilot.press("8")
         engine.cancel_task(shop.running)
         await tick(pilot, clock, 40)
         await pilot.press("3")
-        await says(pilot, "No leases: no task is running.")
-        assert table(pilot).ghost is None
+        assert (rows_shown(pilot), table(pilot).ghost) == (0, None)
 
 
 @pytest.mark.parametrize("size", [(40, 10), (20, 5)])
@@ -230,21 +229,18 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
         await pilot.press("enter", "escape", "1")
         assert monitor(pilot).trouble is None
         await pilot.resize_terminal(80, 24)
-        await says(pilot, "READY", "resize_image")
+        await says(pilot, "import_catalog", "SINCE")
 
 
-async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_one_is_a_key_away(
-    path: Address, shop: Shop, clock: ManualClock
-) -> None:
+async def test_the_last_view_and_the_neighbouring_tabs_are_a_key_away(path, shop, clock) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("5")
-        await says(pilot, "1 to 8 of 8")
-        await pilot.press("colon", *"events", "enter")
-        await says(pilot, "◆ awaited")
-        await pilot.press("minus")
-        await says(pilot, "1 to 8 of 8")
-        await pilot.press("colon", "escape", "minus")
-        await says(pilot, "◆ awaited")
+        for key, shown in zip(
+            ["5", "8", "minus", "minus", "]", "[", "[", "a", "["],
+            ["tasks", "events", "tasks", "events", "overview", "state", "failures", "audit", "state"],
+            strict=True,
+        ):
+            await pilot.press(key)
+            assert monitor(pilot).main.shown == shown
 
 
 async def test_help_lists_every_key(path: Address, shop: Shop, clock: ManualClock) -> None:

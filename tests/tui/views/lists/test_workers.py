@@ -1,4 +1,4 @@
-"""The list of workers: which are alive, what each holds, and how fast it works."""
+"""The workers: which are alive, what each holds, and how fast it works."""
 
 import os
 import socket
@@ -100,17 +100,16 @@ async def test_a_gone_worker_that_holds_something_comes_first_and_its_run_can_be
     dead = dead_worker()
     run = hold(engine, dead, lease=30, name="lost")
     async with running(path, clock, size=(100, 24)) as pilot:
-        await go_to(pilot, "3", f"run\0{run}")
-        keys = [key.replace("\0", " ") for key in table(pilot).keys]
-        assert keys[0] == f"worker {dead}"
-        await says(pilot, "✗ gone", "● alive", "? unknown", "3 workers", "1 gone", "2 leases", "30s")
+        await go_to(pilot, "3", run)
+        assert table(pilot).keys[:2] == (f"process\0{dead.rpartition(':')[0]}", run)
+        await says(pilot, "  died", "  1 busy", "? another form", "▲ 30s")
         await tick(pilot, clock, 34)
         await says(pilot, "overdue 4s")
         await pilot.press("c")
         await says(pilot, "Cancel lost?")
         await pilot.press("y")
         await says(pilot, "✓ cancelled lost")
-        await until(pilot, lambda: f"run\0{run}" not in table(pilot).keys)
+        await until(pilot, lambda: run not in table(pilot).keys)
     assert rows(path, "SELECT state FROM runs WHERE run_id = ?", run) == [("cancelled",)]
 
 
@@ -120,17 +119,16 @@ async def test_enter_goes_to_the_task_that_is_held(
     hold(engine, "a", name="charge_order")
     settle(engine, "idle")
     async with running(path, clock) as pilot:
-        await go_to(pilot, "3", "worker\0idle")
+        await go_to(pilot, "3", "process\0idle")
         await gone(pilot, "enter open")
-        await go_to(pilot, "3", "worker\0a")
-        await says(pilot, "enter open")
-        assert "worker a" in monitor(pilot).main.view.describe()
         assert "x extend" not in text(pilot)
+        await pilot.press("k")
+        await says(pilot, "enter open", "x extend")
         await pilot.press("enter")
-        await says(pilot, "● running   charge_order")
+        assert monitor(pilot).main.view.shown_task().task.name == "charge_order"
 
 
-async def test_a_lost_run_is_reported_below_the_worker_that_lost_it_and_in_its_task(
+async def test_a_lost_run_is_reported_beside_the_worker_that_lost_it_and_in_its_task(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     run = hold(engine, "web1:90:1", lease=10, name="import_catalog")
@@ -138,8 +136,8 @@ async def test_a_lost_run_is_reported_below_the_worker_that_lost_it_and_in_its_t
     assert claim(engine, worker_id="web2:77:1").run_id == run
     clock.advance(12)
     async with running(path, clock, size=(100, 24)) as pilot:
-        await go_to(pilot, "3", f"lost\0{run}")
-        await says(pilot, "✗ import_catalog → web2:77", "lost by web1:90, resumed by web2:77", "12s")
+        await go_to(pilot, "3", "process\0web1:90")
+        await says(pilot, "web2:77 took over import_catalog")
         await pilot.press("enter")
         await says(pilot, "lost by", "web1:90, resumed by web2:77", "00:00:10")
         await pilot.press("t")

@@ -16,7 +16,7 @@ from dura.db.read_transaction import ReadTransaction
 from dura.errors import InvalidValue
 from dura.monitor.filter_sql import Binder, contains
 from dura.monitor.format import cells
-from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell
+from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell, state_word
 from dura.monitor.format.format_values import ago, at
 from dura.monitor.format.table import CellContext, Column, Table, free_text, text
 from dura.records import AddedSchedules, PoolRow, ScheduledTask, ScheduleRow, Want
@@ -313,7 +313,7 @@ def _holds(row: ScheduleRow) -> list[str]:
         return []
     lines = [f"holds its due times since {in_zone(row.held_since):%Y-%m-%d %H:%M:%S} {zone(row.held_since)}"]
     if (task := row.held_for) is not None and task.state not in (None, *TERMINAL):
-        lines.append(f"because task {task.task_id} is still {task.state}")
+        lines.append(f"because task {task.task_id} is still {state_word(task.state)}")
     return lines
 
 
@@ -323,7 +323,11 @@ def _skips(row: ScheduleRow) -> list[str]:
         return ["skips a due time if its previous task has not ended"] if row.overlap == "skip" else []
     in_a_row = f" ({number(row.skipped_in_a_row)} in a row)" if row.skipped_in_a_row > 1 else ""
     latest, task = f"{in_zone(row.skipped_at):%Y-%m-%d %H:%M:%S} {zone(row.skipped_at)}", row.skipped_for
-    why = "had not ended" if task.state is None or task.state in TERMINAL else f"is still {task.state}"
+    why = (
+        "had not ended"
+        if task.state is None or task.state in TERMINAL
+        else f"is still {state_word(task.state)}"
+    )
     return [
         f"skipped {plural(row.skipped, 'due time')}{in_a_row}, most recently {latest}",
         f"because task {task.task_id} {why}",
