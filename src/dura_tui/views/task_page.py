@@ -22,6 +22,7 @@ from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, plain
 from dura.monitor.format.clipping import clip
 from dura.monitor.format.print_tables import to_text
 from dura.monitor.lists.tasks.progress import progress_line
+from dura.monitor.lists.tasks.running import lease_facts
 from dura.monitor.task.attempts import logs_of
 from dura.monitor.task.conversation import awaited_topics, conversation_lines
 from dura.monitor.task.header import page_label, page_notes, page_status, page_why
@@ -29,7 +30,7 @@ from dura.monitor.task.relatives import awaited_children
 from dura.monitor.task.steps import Fact, givable_steps
 from dura.monitor.task.time_axis import Inks
 from dura.monitor.task.waterfall import BLOCKED, leading_key, waterfall
-from dura.records import Approval, Cause, Conversation, Progress, TaskDetail, TaskQuery, Want
+from dura.records import Approval, Cause, Conversation, Lease, Progress, TaskDetail, TaskQuery, Want
 from dura_tui.actions.advice_keys import with_keys
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.selection import Target
@@ -242,6 +243,8 @@ class DetailView(View):
             detail, now, earlier, width=bar
         ):
             lines.append(progress)
+        if isinstance(lease := self._below, Lease) and lease.run_id == detail.task.run_id:
+            lines += lease_facts(lease, detail.task) if detail.task.state == State.RUNNING else []
         if self._below is not None:
             return lines
         return [EMPTY, *lines, EMPTY] if self._is_framed else [*lines, EMPTY]

@@ -41,7 +41,7 @@ GLYPHS: Final[dict[str, str]] = {
     State.CANCELLED: "⊘",
 }
 STYLES: Final[dict[str, str]] = {
-    State.PENDING: "",
+    State.PENDING: "white",
     State.RUNNING: "blue",
     State.SLEEPING: "magenta",
     RETRYING: "yellow",

@@ -85,6 +85,7 @@ _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
     NamespaceRow: ("updated_at",),
     OpenFailures: ("outdated", "is_undoing"),
     SeenTask: ("is_outdated", "has_left_work", "can_finish", "left_undo"),
+    Lease: ("began_at",),
     Sleeper: ("activity",),
     TaskRow: ("activity",),
 }

@@ -40,6 +40,9 @@ from dura.store.queries.decode_rows import moment_of, object_of
 _MAX_LEASES: Final = 100
 """How many of the leases that end next are judged."""
 
+_MAX_TIMED_LEASES: Final = 20
+"""Maximum number of leases whose beginning is looked up only to draw their bars."""
+
 _LAST_PART: Final = 0.25
 
 _DEFAULT_LEASE: Final = timedelta(seconds=DEFAULT_LEASE_SECONDS)
@@ -62,6 +65,8 @@ class LeaseWatch:
         """The cached result of `_recorded_beginning` for each lease."""
         self._saw_all_at: datetime | None = None
         """The time of the previous snapshot, if that saw all leases."""
+        self._first: dict[str, Row] = {}
+        """The leases that end first, by run id, as `endangered` has last read them."""
 
     def endangered(self, tx: ReadTransaction) -> tuple[Lease, ...]:
         """Return the leases that have expired or are about to expire without renewal, the earliest end first."""
@@ -76,6 +81,7 @@ class LeaseWatch:
             _key(row): self._seen.get(_key(row)) or (self._just_before(tx, row), tx.moment) for row in rows
         }
         self._recorded = {key: began for key, began in self._recorded.items() if key in self._seen}
+        self._first = {row["run_id"]: row for row in rows[:_MAX_TIMED_LEASES]}
         self._saw_all_at = tx.moment if len(rows) < _MAX_LEASES and not tx.truncated else None
 
         # No lease began before its run did, so most leases need no further query.
@@ -89,6 +95,15 @@ class LeaseWatch:
             if _is_ending(tx, row, None if row["claimed_by"] in renewed else self._beginning(tx, row))
         }
         return tuple(each for each in leases(tx, _MAX_LEASES) if each.run_id in run_ids) if run_ids else ()
+
+    def with_beginnings(self, tx: ReadTransaction, found: Sequence[Lease]) -> tuple[Lease, ...]:
+        """Return the leases with `began_at` set for those that end first. Call `endangered` before this."""
+        return tuple(
+            replace(each, began_at=self._beginning(tx, self._first[each.run_id]))
+            if each.run_id in self._first and not each.is_renewed
+            else each
+            for each in found
+        )
 
     def _just_before(self, tx: ReadTransaction, row: Row) -> datetime | None:
         """Return the time of the previous snapshot, as an estimate of when a new lease began.

@@ -703,6 +703,8 @@ class Lease(Labelled):
     """How many of the `reclaims` were kills during a stop, which do not count as crashes."""
     is_renewed: bool = False
     """True if the worker's pool lives and renews the lease in the background, and the lease has not expired."""
+    began_at: datetime | None = field(default=None, compare=False)
+    """Internal: when the lease began or was last extended, if nothing renews it and that time is known."""
 
     @property
     def fails_at_expiry(self) -> bool:

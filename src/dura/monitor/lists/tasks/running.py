@@ -4,7 +4,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Final
 
-from dura.base.text.display import plural
+from dura.base.text.display import plural, printable
 from dura.monitor.format import cells
 from dura.monitor.format.cells import ALARM, EMPTY, FAINT, NO_VALUE, Cell, Name, cell
 from dura.monitor.format.format_values import ago, countdown
@@ -13,10 +13,10 @@ from dura.monitor.lists.tasks.leases_and_sleepers import LEASES
 from dura.monitor.lists.tasks.progress import in_progress, percent, share
 from dura.monitor.lists.tasks.tasks import unreported_step
 from dura.parsing.durations import duration
-from dura.records import Lease
+from dura.records import Lease, TaskRow
 
 _MAX_DRAIN_SECONDS: Final = 120
-"""A lease's bar is full until this much is left. The store does not say how long an extended lease was."""
+"""If a lease's length is not known, its bar is full until this much is left."""
 
 _MIN_SAMPLE_SECONDS: Final = 3
 """How long a task must have reported its progress before its remaining time is estimated."""
@@ -43,6 +43,24 @@ def running_table(bar_cells: int) -> Table[Lease]:
         ),
     )
     return replace(LEASES, columns=columns)
+
+
+def lease_facts(lease: Lease, task: TaskRow) -> list[Cell]:
+    """Say what happens when a lease that nothing renews expires, and how often the task was taken over."""
+    if lease.is_renewed:
+        return []
+    step = next((each.step_name for each in lease.in_progress if each.step_name), task.activity.declared_step)
+    then: Cell = (
+        (f"another worker keeps {plural(task.steps_done, 'finished step')}, and runs ", ""),
+        *(((printable(step), "bold"), (" again", "")) if step else cell("the rest")),
+    )
+    if lease.fails_at_expiry:
+        then = cell("the task fails, since it has lost its worker too often", ALARM)
+    limit = "" if lease.max_reclaims is None else f" of {lease.max_reclaims}"
+    return [
+        (("Then        ", FAINT), *then),
+        (("Takeovers   ", FAINT), (f"{lease.reclaims - lease.excused}{limit}", "")),
+    ]
 
 
 def _step(lease: Lease, context: CellContext) -> Cell:
@@ -94,12 +112,12 @@ def _lease(lease: Lease, context: CellContext, *, bar_cells: int) -> Cell:
     fails = cell(" fails", ALARM) if lease.fails_at_expiry else EMPTY
     if left <= 0:
         return ((f"■ {text}", ALARM), *fails)
-    held = (context.now - (lease.held_since or context.now)).total_seconds()
-    length = min(left + max(held, 0), _MAX_DRAIN_SECONDS)
-    is_ending = left <= length / 2 and cells.is_about_to_expire(lease.expires_at, context.now)
-    is_ending |= any(each.run_id == lease.run_id for each in context.snapshot.endangered)
+    length = (lease.expires_at - lease.began_at).total_seconds() if lease.began_at else _MAX_DRAIN_SECONDS
+    is_ending = (
+        left <= length / 2 if lease.began_at else cells.is_about_to_expire(lease.expires_at, context.now)
+    )
     colour = "red" if is_gone else "yellow" if is_ending else "green"
-    bar = cells.progress_bar(int(left * 1000), int(length * 1000) or 1, bar_cells, colour, thin=True)
+    bar = cells.progress_bar(int(left * 1000), max(int(length * 1000), 1), bar_cells, colour, thin=True)
     if colour == "green":
         return (*bar, (f" {text:>6}", ""), *fails)
     return (*bar, (f" {f'▲ {text}':>6}", f"bold {colour}"), *fails)
