@@ -59,7 +59,7 @@ def test_the_task_of_a_schedule_says_that_it_was_scheduled(snapshot: Snapshot) -
     ("state", "done", "declared", "said"),
     [
         ("running", 1, True, "███░░░ 1/2"),
-        ("running", 1, False, "1 of ~2"),
+        ("running", 1, False, "1 done"),
         ("running", 3, False, "3 done"),
         ("completed", 2, True, "2 done"),
     ],
@@ -72,10 +72,8 @@ def test_only_declared_steps_that_are_under_way_have_a_bar(
     assert plain(progress(task)) == said
 
 
-@pytest.mark.parametrize(
-    ("total", "declared", "said"), [(1, False, ""), (2, False, "0 of ~2"), (1, True, "0/1")]
-)
-def test_an_estimate_of_one_step_is_left_out(
+@pytest.mark.parametrize(("total", "declared", "said"), [(1, False, ""), (2, False, ""), (1, True, "0/1")])
+def test_only_a_declared_total_is_shown(
     path: Address, clock: ManualClock, snapshot: Snapshot, total: int, declared: bool, said: str
 ) -> None:
     with Monitor(path, clock=clock) as monitor:

@@ -70,21 +70,14 @@ def test_a_name_drops_a_whole_parameter_before_it_cuts_one(detail: TaskDetail) -
 
 @pytest.mark.parametrize(
     ("done", "total", "declared", "said"),
-    [(1, 1, False, "1 done"), (2, 2, False, "2 done"), (1, 3, False, "1 of ~3"), (1, None, True, "1")],
+    [(1, 1, False, "1 done"), (2, 2, False, "2 done"), (1, 3, False, "1 done"), (1, None, True, "1")],
 )
-def test_an_estimate_is_shown_only_while_steps_remain(
+def test_no_total_of_steps_is_guessed(
     detail: TaskDetail, done: int, total: int | None, declared: bool, said: str
 ) -> None:
     changes: dict[str, Any] = {"steps_done": done, "steps_total": total, "steps_declared": declared}
     assert f" {said} " in summary_of(detail, **changes)[1]
     assert plain(progress(replace(detail.task, **changes))).startswith(said)
-
-
-def test_steps_that_vary_get_no_estimate(detail: TaskDetail) -> None:
-    task = replace(
-        detail.task, steps_done=1, steps_total=3, activity=replace(detail.task.activity, steps_vary=True)
-    )
-    assert plain(progress(task)) == "1 done"
 
 
 @pytest.mark.parametrize(

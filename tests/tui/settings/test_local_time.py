@@ -98,7 +98,7 @@ async def test_the_setting_begins_in_utc_and_a_typed_time_is_in_the_zone_that_is
     async with running(path, clock, settings=parse("utc = true", "config.toml")) as pilot:
         await says(pilot, "00:00:00 UTC")
         await go_to(pilot, "4", event)
-        await pilot.press("U", "enter")
+        await pilot.press("U", "i")
         await says(pilot, "When?")
         pilot.app.screen.focused.insert_text_at_cursor("2026-07-01 9:30")  # type: ignore[union-attr]
         await pilot.press("enter", "y")
