@@ -50,6 +50,9 @@ def test_the_first_line_names_the_cause_that_was_planted(shop, plant, seed):
     assert shop.problems()[0].kind == kind, first_line(shop)
     assert first_line(shop).startswith("! ")
     assert words in first_line(shop)
+    row = shop.problems()[0]
+    assert 0 < len(row.reason) <= 50, "a table's row has little room"
+    assert row.since is None or row.since <= shop.clock()
     if task_id is not None:
         assert shop.why(task_id)[-1].cause == cause
 
