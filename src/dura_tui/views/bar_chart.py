@@ -15,7 +15,7 @@ from textual.widget import Widget
 
 from dura.base.text.display import number
 from dura.base.text.display_zone import in_zone
-from dura.monitor.format.cells import EMPTY, FAINT, Cell, bars, cell
+from dura.monitor.format.cells import EMPTY, FAINT, NO_VALUE, Cell, bars, cell
 from dura.monitor.format.format_values import NOTHING, at_least
 from dura.monitor.format.print_tables import lines
 from dura.monitor.format.table import CellContext, Column
@@ -97,7 +97,7 @@ def queue_rows(
             line = sparkline(hour.backlog, (), max(width, 1), "magenta")
         else:
             found = column.cell(queue, context)
-            return cell("·", FAINT) if found == cell(NOTHING, FAINT) else found
+            return NO_VALUE if found == cell(NOTHING, FAINT) else found
         return (("≤", FAINT), *line[1:]) if hour.is_shared else line
 
     def cells(queue: QueueRow) -> tuple[Cell, ...]:

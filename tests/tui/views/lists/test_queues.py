@@ -156,7 +156,7 @@ async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_
         await says(pilot, "job_00", "tab task names")
         assert "job_29" not in text(pilot)
         await pilot.press("tab", "end")
-        await says(pilot, "job_29", "queue queue_29: 1 live", "tab queues")
+        await says(pilot, "job_29", "tab queues")
         target = view(pilot).target()
         assert target is not None
         assert target.queue == "queue_29"

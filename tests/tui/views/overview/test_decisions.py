@@ -50,7 +50,7 @@ async def test_a_step_in_doubt_is_decided_from_its_row_and_no_advice_names_a_com
     def pay(ctx: Context) -> None:
         ctx.step(Step("transfer", once=True), transfer)
 
-    task_id = pay.options(idempotency_key="acme").spawn().task_id
+    task_id = pay.options(key="acme").spawn().task_id
     work(engine, app)
     clock.advance(49)
     async with running(path, clock) as pilot:
