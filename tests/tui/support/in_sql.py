@@ -97,47 +97,61 @@ def tabs(store: Store) -> str:
 
 
 def overview(store: Store) -> Lines:
-    problems, changes = _failing(store)
     paused = store.one("SELECT paused_at FROM dura_queues WHERE paused_at IS NOT NULL")
     waiting = store.tasks("state = 'pending' AND queue = 'images'")
     asked = store.one("SELECT min(asked_at) FROM waits WHERE question IS NOT NULL")
-    for action, target, at in store.all("SELECT action, target, at FROM dura_audit ORDER BY entry_id"):
-        what = "paused images, because disk" if action == "pause" else f"requeued {store.named(target)}"
-        changes.append(f"{store.ago(at)} ann {what}")
-    in_state = ", ".join([f"sum(state = '{state}')" for state in State])
-    names = store.all(f"SELECT queue, task_name, {in_state} FROM tasks GROUP BY 1, 2")
-    names += store.all(f"SELECT 'all', '', {in_state} FROM tasks")
-    due = store.all(
+    running = store.all(
         """
-        SELECT r.claim_expires_at, t.task_name FROM runs r JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'running' ORDER BY r.claim_expires_at LIMIT 20
+        SELECT t.task_name, r.started_at, r.claim_expires_at, r.claimed_by
+        FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'running'
         """
     )
-    problems += [
-        f"queue images is paused; {waiting:,} tasks wait",
-        f"queue images is paused; {waiting:,} tasks wait (ann, {store.ago(paused)} ago: disk)",
-        "2 questions wait for an answer",
-        f"2 questions wait for an answer (the oldest was asked {store.ago(asked)} ago)",
-    ]
+    ended = _ended_per_minute(store)
     return {
-        "problems": problems,
-        "Chart": chart(store, "10 minutes"),
-        "due": [f"{store.left(expires)} ● {name} {NOTHING} lease ends" for expires, name in due],
-        "names": [
-            " ".join(
-                filter(
-                    None, [queue, name, *(compact(count) for count in counts if count), *_times(store, name)]
-                )
-            )
-            for queue, name, *counts in names
-        ]
-        + [f"QUEUE NAME {' '.join(State).upper()} WAITED P50/P95 RAN P50/P95"],
-        "changes": changes,
+        "problems": [
+            *_failing(store),
+            f"queue images paused; {waiting:,} tasks wait ann: disk {store.ago(paused)} Z resume",
+            f"2 questions wait for an answer Refund the order? {store.ago(asked)} i answer",
+        ],
+        "Chart": chart(store, "1h"),
+        "queue-figures": [
+            _words(queue, ready, oldest and store.ago(oldest), busy, asleep, failed, rate(ended[queue]))
+            for queue, oldest, ready, busy, asleep, _, failed, _ in _by_queue(store)
+        ],
+        "running": [
+            f"{name} {store.ago(started)} {store.left(expires)} {worker}"
+            for name, started, expires, worker in running
+        ],
     }
 
 
+def _words(*values: str | int | None) -> str:
+    """The cells of a row, without the zeros and the missing values, which are shown as dots."""
+    words = (compact(value) if isinstance(value, int) else value for value in values)
+    return " ".join(word for word in words if word and word != "0")
+
+
+def _ended_per_minute(store: Store) -> Counter[str]:
+    ends = "SELECT queue AS key, terminal_at AS at FROM tasks WHERE state = '{}'"
+    return sum((store.per_minute(ends.format(state)) for state in TERMINAL), Counter[str]())
+
+
+def _by_queue(store: Store) -> list[tuple[Any, ...]]:
+    """Each queue, since when its oldest task is ready, and its tasks in each state."""
+    return store.all(
+        f"""
+        SELECT t.queue, min(CASE WHEN t.state = 'pending' THEN r.available_at END), {", ".join(f"sum(t.state = '{state}')" for state in State)}
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run GROUP BY 1 ORDER BY 1
+        """
+    )
+
+
+def _times_of(tasks: int, *, is_bound: bool) -> str:
+    return f" ×{at_least(f'{tasks:,}', is_bound)}" if tasks > 1 else ""
+
+
 def _times(store: Store, name: str) -> list[str]:
-    """The median and the 95th percentile of how long the tasks of the last ten minutes waited, and ran."""
+    """The median and the 95th percentile of how long the tasks of the last hour waited, and ran."""
     found = store.all(
         """
         SELECT julianday(r.started_at) - julianday(r.available_at), julianday(t.terminal_at) - julianday(r.started_at)
@@ -145,7 +159,7 @@ def _times(store: Store, name: str) -> list[str]:
         WHERE t.state = 'completed' AND t.task_name = ? AND t.terminal_at >= ?
         """,
         name,
-        store.before(600),
+        store.before(3_600),
     )
     return [
         " / ".join(duration(round(days[int(len(days) * share)] * 86_400, 2)) for share in (0.5, 0.95))
@@ -153,17 +167,13 @@ def _times(store: Store, name: str) -> list[str]:
     ]
 
 
-def _failing(store: Store) -> tuple[list[str], list[str]]:
-    """The lines about what has failed and what is retried, and those about errors that are new."""
-    problems, new = [], []
-    for (error,) in store.all(f"SELECT DISTINCT error FROM ({FAILED})"):
-        [(since, _, _, attempts, names, _, _, all_attempts)] = store.all(BURST.format(FAILED), error)
-        if attempts == all_attempts:
-            new.append(f"{store.ago(since)} first {error} of {names}")
+def _failing(store: Store) -> list[str]:
+    """The rows about what has failed and what is retried."""
+    problems = []
     for (error,) in store.all(f"SELECT DISTINCT error FROM ({_open(store)})"):
         of_error = f"FROM ({_open(store)}) WHERE error = ?"
-        [(since, latest, tasks, names, messages)] = store.all(
-            f"SELECT min(failed_at), max(failed_at), count(*), group_concat(DISTINCT name), count(DISTINCT message) {of_error}",
+        [(since, tasks, names, messages)] = store.all(
+            f"SELECT min(failed_at), count(*), group_concat(DISTINCT name), count(DISTINCT message) {of_error}",
             error,
         )
         message = store.one(f"SELECT message {of_error} ORDER BY failed_at DESC, run_id DESC", error)
@@ -173,24 +183,16 @@ def _failing(store: Store) -> tuple[list[str], list[str]]:
         if is_bound and in_burst > tasks and began >= store.before(86_400):
             since, tasks = began, in_burst
             is_bound = tasks < store.one(f"SELECT sum(is_last) FROM ({FAILED}) WHERE error = ?", error)
-        many = f"{names} {'at least ' * is_bound}{tasks:,} tasks failed"
-        lasted = store.ago(since)
-        said = f"{error}: {message}" if messages == 1 else f"{error}, most recently {message}"
-        if latest <= store.before(60):
-            lasted = f"{store.ago(since, latest)}, the last {store.ago(latest)} ago"
-        if tasks == 1:
-            problems.append(f"{names} failed {store.ago(latest)} ago: {said}")
-        else:
-            problems += [f"{many}: {said}", f"{many}: {said} (within {lasted})"]
-    [(tasks, since, latest, names)] = store.all(
-        f"SELECT count(*), min(failed_at), max(failed_at), group_concat(DISTINCT name) FROM ({_older(store)})"
+        said = message if messages == 1 else f"most recently {message}"
+        many = _times_of(tasks, is_bound=is_bound)
+        problems.append(f"{names}{many} failed: {error} {said} {store.ago(since)} R requeue")
+    [(tasks, since, names)] = store.all(
+        f"SELECT count(*), min(failed_at), group_concat(DISTINCT name) FROM ({_older(store)})"
     )
-    ages = " to ".join(dict.fromkeys((store.ago(since), store.ago(latest))))
     said = store.one(f"SELECT error || ': ' || message FROM ({_older(store)})")
-    problems.append(
-        f"{names} {'at least ' * (tasks == 500)}{tasks} tasks failed {ages} ago, and are not acknowledged: {said}"
-    )
-    return [*problems, *_retried(store)], new
+    many = _times_of(tasks, is_bound=tasks == 500)
+    problems.append(f"{names}{many} failed over a day ago {said} {store.ago(since)} ↵ explain")
+    return [*problems, *_retried(store)]
 
 
 def _retried(store: Store) -> list[str]:
@@ -207,13 +209,11 @@ def _retried(store: Store) -> list[str]:
         f"SELECT name, count(*), min(first_at) FROM ({retried}) GROUP BY 1"
     ):
         error = store.one(
-            f"SELECT error || ': ' || message FROM ({retried}) WHERE name = ? ORDER BY failed_at DESC", name
+            f"SELECT error || ' ' || message FROM ({retried}) WHERE name = ? ORDER BY failed_at DESC", name
         )
         is_bound = is_cut and tasks < store.tasks(f"task_name = '{name}' AND terminal_at IS NULL")
-        many = f"{'at least ' * is_bound}{tasks:,} tasks"
-        lines.append(
-            f"{name} is failing in {many}, the oldest for {'at least ' * is_bound}{store.ago(first_at)}: {error}"
-        )
+        many = _times_of(tasks, is_bound=is_bound)
+        lines.append(f"{name}{many} retrying: {error} {store.ago(first_at)} w wake")
     return lines
 
 
@@ -234,15 +234,13 @@ def _is_cut(store: Store) -> bool:
     return bool(store.one(f"SELECT count(*) >= 2000 FROM ({_open(store)})"))
 
 
-PERIODS: Final = {
-    "10 minutes": (60, 10, "5 minutes", "10m"), "1 hour": (60, 60, "30 minutes", "1h"), "24 hours": (24, 3600, "12 hours", "1d"),
-}  # fmt: skip
-"""In how many parts the overview counts, how many seconds each has, half of the period, and its short name."""
+PERIODS: Final = {"1h": (60, 60, "min"), "24h": (24, 3600, "h"), "10m": (60, 10, "10s")}
+"""In how many parts the overview counts, how many seconds each has, and the name of that time."""
 
 
 def chart(store: Store, period: str) -> list[str]:
-    """The numbers of the overview's chart. The parts of a day are whole hours."""
-    parts, seconds, half, short = PERIODS[period]
+    """The totals of the overview's chart. The parts of a day are whole hours."""
+    parts, seconds, unit = PERIODS[period]
     ends = [store.before(part * seconds) for part in range(parts + 1)]
     if seconds == 3600:
         ends[1:] = [f"{end[:13]}:00:00.000000+00:00" for end in ends[:-1]]
@@ -256,12 +254,9 @@ def chart(store: Store, period: str) -> list[str]:
             "runs WHERE state = 'failed' AND failed_at",
         )
     )
-    most = max(map(sum, zip(done, failed, strict=True)))
-    bar = {10: "10s", 60: "1m", 3600: "1h"}[seconds]
     return [
-        f"Throughput {compact(sum(done))} done {compact(sum(failed))} failed attempts in {short}",
-        f"{compact(most)} in {bar}", "0", f"{period} ago {half} ago now",
-    ]  # fmt: skip
+        f"Throughput ↑ {sum(done):,} completed ↓ {sum(failed):,} failed attempts peak {max(done):,}/{unit}"
+    ]
 
 
 def leases(store: Store) -> Lines:
@@ -535,21 +530,9 @@ def workers(store: Store) -> Lines:
 
 def queues(store: Store) -> Lines:
     spawned = store.per_minute("SELECT queue AS key, enqueue_at AS at FROM tasks")
-    ended = sum(
-        (
-            store.per_minute(f"SELECT queue AS key, terminal_at AS at FROM tasks WHERE state = '{state}'")
-            for state in TERMINAL
-        ),
-        Counter[str](),
-    )
-    found = store.all(
-        f"""
-        SELECT t.queue, min(CASE WHEN t.state = 'pending' THEN r.available_at END), {", ".join(f"sum(t.state = '{state}')" for state in State)}
-        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run GROUP BY 1 ORDER BY 1
-        """
-    )
+    ended = _ended_per_minute(store)
     lines = []
-    for queue, oldest, *counts in found:
+    for queue, oldest, *counts in _by_queue(store):
         come, go, ready = spawned[queue], ended[queue], counts[0]
         drains = (
             "‖ paused" if queue == "images" else "busy" if counts[1] else "none due" if counts[2] else "empty"
@@ -564,16 +547,16 @@ def queues(store: Store) -> Lines:
                 if go or counts[1]
                 else "not moving"
             )
-        words = [queue, compact(ready), store.ago(oldest), rate(come), rate(go), drains]
-        lines.append(" ".join(word for word in (*words, *map(compact, counts)) if word != "0"))
-    in_bar = ", ".join(f"sum(state = '{state}')" for state in ("pending", "running", "sleeping", "failed"))
+        lines.append(
+            _words(queue, ready, oldest and store.ago(oldest), rate(come), rate(go), drains, *counts[1:5])
+        )
+    in_state = ", ".join(f"sum(state = '{state}')" for state in State)
     names = [
-        " ".join([queue, name, *(str(count) for count in (*counts, sum(counts)) if count)])
-        for queue, name, *counts in store.all(f"SELECT queue, task_name, {in_bar} FROM tasks GROUP BY 1, 2")
+        _words(name, queue, *counts, *_times(store, name))
+        for name, queue, *counts in store.all(f"SELECT task_name, queue, {in_state} FROM tasks GROUP BY 1, 2")
     ]
-    waiting = store.tasks("queue = 'images'")
-    status = [f"queue images: {waiting:,} live, 0 ended, 0 of them failed"]
-    return {"LiveTable": lines, "queue-names": names, "status": status}
+    header = "Task names QUEUE READY RUNNING SLEEPING COMPLETED FAILED CANCELLED WAITED P50/P95 RAN P50/P95"
+    return {"LiveTable": lines, "queue-names": [header, *names]}
 
 
 def audit(store: Store) -> Lines:

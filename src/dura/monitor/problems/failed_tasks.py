@@ -412,6 +412,7 @@ def failure_problems(snapshot: Snapshot, now: datetime, *, watched: bool = False
         yield replace(
             problem,
             reason="failed over a day ago",
+            detail=main_error(older.errors),
             is_clause=True,
             filter=line,
             advice="" if watched else advice,

@@ -51,7 +51,8 @@ async def test_a_step_in_doubt_is_decided_from_its_row_and_no_advice_names_a_com
         ctx.step(Step("transfer", once=True), transfer)
 
     task_id = pay.options(key="acme").spawn().task_id
-    work(engine, app)
+    for _ in range(2):  # The second execution finds the step in doubt.
+        work(engine, app)
     clock.advance(49)
     async with running(path, clock) as pilot:
         await says(pilot, "▲ pay acme", "needs you: did transfer happen?", "49s  i answer")

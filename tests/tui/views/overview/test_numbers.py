@@ -33,8 +33,8 @@ VIEWS: Final[dict[str, Callable[[Store], Lines]]] = {
     "6": in_sql.failures, "2": in_sql.queues, "a": in_sql.audit,
 }  # fmt: skip
 
-_MORE: Final = re.compile(r"↓ \d+ more")
-"""How many rows a table of the overview has out of sight, which depends on the screen and not on the store."""
+_OF_SCREEN: Final = re.compile(r"^(Problems|Queues|Running) \d+ of \d+ |^(\d\d:\d\d )+now$")
+"""How many rows a table has in sight, and a chart's times. Both depend on the screen and not on the store."""
 
 
 def shown(pilot: Screen) -> Lines:
@@ -46,14 +46,10 @@ def shown(pilot: Screen) -> Lines:
         if widget.region and widget.id not in ("title", "keys") and not is_of_task:
             left, top, right, bottom = widget.region.corners
             part = [
-                " ".join(
-                    re.sub("■ (?:done|failed|some failed) |[▁-█│┃┤└─·■▲]", " ", line[left:right]).split()
-                )
+                " ".join(re.sub("≤·|[▁-█▀│┃┤└─·■▲]", " ", line[left:right]).split())
                 for line in lines[top:bottom]
             ]
-            if widget.id == "queue-names":
-                part = [line.rstrip("▓░▒ ") for line in part]
-            if part := [line for line in part if re.search(r"\d", line) and not _MORE.search(line)]:
+            if part := [line for line in part if re.search(r"\d", line) and not _OF_SCREEN.search(line)]:
                 found[widget.id or type(widget).__name__] = part
     return found
 
@@ -101,9 +97,9 @@ async def test_every_number_is_what_sql_finds(
         assert not wrong, "\n".join(wrong)
 
         await pilot.press("1")
-        for period in ("1 hour", "24 hours"):
+        for period in ("24h", "10m"):
             await pilot.press("t")
-            await says(pilot, f"{period} ago")
+            await says(pilot, f"/{in_sql.PERIODS[period][2]} ")
             assert shown(pilot)["Chart"] == in_sql.chart(store, period)
 
         # What only the latest attempts are read for is exact, or says that it is a lower bound.
