@@ -15,7 +15,7 @@ from dura.monitor.format.format_values import at, worker_process
 from dura.monitor.format.task_labels import task_cell
 from dura.monitor.task import explain
 from dura.monitor.task.attempts import attempt_limit, run_name
-from dura.monitor.task.error import error_headline, failed_attempt, frames_of, short_path
+from dura.monitor.task.error import error_headline, failed_attempt, frames_of, place_of_failure, short_path
 from dura.monitor.task.page import option_facts
 from dura.monitor.task.steps import Fact
 from dura.monitor.task.time_axis import Inks
@@ -210,6 +210,9 @@ def _history(fact: Fact, failure: Fact, detail: TaskDetail, now: datetime) -> It
         count = max(len(failed), failure.call.number if failure.call else 0)
         alike = "always like this" if len(errors) == 1 else f"with {len(errors)} different errors"
         yield _noted("Failed", f"{count:,} times since {since}, {alike}")
+    run = failed_attempt(detail)
+    if fact.step is None and run and run.run_id == failure.run_id and (place := place_of_failure(detail)):
+        yield _noted("Where", plain(place))
     yield from _worker(failure, detail)
     if fact.due_at is not None:
         retry = next((each for each in detail.retries if each.step_name == fact.step), None)

@@ -23,7 +23,7 @@ from dura.monitor.format.clipping import clip
 from dura.monitor.format.print_tables import to_text
 from dura.monitor.lists.tasks.progress import progress_line
 from dura.monitor.lists.tasks.running import lease_facts
-from dura.monitor.task.attempts import logs_of
+from dura.monitor.task.attempts import latest_log, logs_of
 from dura.monitor.task.conversation import awaited_topics, conversation_lines
 from dura.monitor.task.header import page_label, page_notes, page_status, page_why
 from dura.monitor.task.relatives import awaited_children
@@ -113,8 +113,8 @@ class DetailView(View):
         }
         self._lower = Horizontal(self._details, *self._names, id="lower-panes")
         self._search, self._found = FilterLine(placeholder="search"), Line(id="found")
-        self._chosen: TextView = self._details
-        """The pane that is shown even if only one has room."""
+        self._chosen: TextView | None = None
+        """The pane that the operator has gone to, if any."""
         self._enlarged: TextView | None = None
         """The pane that has the whole height, if any."""
         self._has_conversation = False
@@ -136,7 +136,7 @@ class DetailView(View):
         for widget in (self.table, *self._names):
             widget.can_focus = is_alone
         if not is_alone:
-            self._chosen, self._enlarged = self._details, None
+            self._chosen = self._enlarged = None
         if has_changed:
             self._fitted()
 
@@ -154,7 +154,7 @@ class DetailView(View):
             self._trail = [task_id]
         self.visible = task_id is not None
         self._last = self._earlier = self._enlarged = self.snapshot = None
-        self._chosen, self._has_conversation = self._details, False
+        self._chosen, self._has_conversation = None, False
         self.log_view.clear()
         self.conversation.clear()
         self.table.reset()
@@ -200,12 +200,7 @@ class DetailView(View):
         self._head.show_lines([] if self._enlarged else self._heading(detail, now))
         self.log_view.follow(logs_of(detail))
         self._parameters.show_lines(parameters(detail))
-        if detail.conversation is not None or awaited_topics(detail):
-            # A new conversation comes to the front, unless an error or a hold-up matters more.
-            is_calm = detail.task.state != State.FAILED and not page_why(detail, now, "")
-            if not self._has_conversation and is_calm and self._chosen is self._details:
-                self._chosen = self.conversation
-            self._has_conversation = True
+        self._has_conversation |= detail.conversation is not None or bool(awaited_topics(detail))
         if self._has_conversation:
             self.conversation.follow(conversation_lines(detail, now))
         self._arrange()
@@ -269,23 +264,38 @@ class DetailView(View):
             *(each for each in self._names if each is not self.conversation or self._has_conversation),
         ]
 
+    @property
+    def _has_trouble(self) -> bool:
+        """Whether the first pane has an error, a cure or the stack of a hung step."""
+        fact, why = self._fact or Fact(), self._last.why if self._last else ()
+        hangs = any(each.cause in (Cause.HUNG, Cause.BLOCKED_LOOP) for each in why)
+        return bool(fact.key == BLOCKED or failure_of(fact) or (fact.stack and hangs))
+
+    @property
+    def _front(self) -> TextView:
+        """The pane that is shown even if only one has room: the operator's choice, or else the most telling."""
+        if self._chosen is not None:
+            return self._chosen
+        if self._last is None or self._has_trouble or not self.table.is_led:
+            return self._details
+        if self._has_conversation:
+            return self.conversation
+        is_logging = self._last.task.state == State.RUNNING and latest_log(self._last) is not None
+        return self.log_view if is_logging else self._details
+
     def _panes_in_sight(self) -> list[TextView]:
+        fact, front = self._fact or Fact(), self._front
         if self._enlarged is not None:
             return [self._enlarged]
-        fact, panes = self._fact or Fact(), self._panes
         if self._below is not None:
             if isinstance(self._below, Approval) and self._below.question is None:
                 return [self._parameters]
-            hangs = self._last and any(
-                each.cause in (Cause.HUNG, Cause.BLOCKED_LOOP) for each in self._last.why
-            )
-            has_trouble = fact.key == BLOCKED or fact.question or failure_of(fact) or (fact.stack and hangs)
-            return [self._details] if has_trouble else []
+            return [self._details] if self._has_trouble or fact.question else []
         # A child's own waterfall, and the cures of a blocked task, get the whole width.
-        if not self._is_framed or (self._chosen is self._details and (fact.relative or fact.key == BLOCKED)):
-            return [self._chosen]
-        shown = panes[: 3 if self.size.width >= _THREE_PANES else 2]
-        return shown if self._chosen in shown else [*shown[:-1], self._chosen]
+        if not self._is_framed or (front is self._details and (fact.relative or fact.key == BLOCKED)):
+            return [front]
+        shown = self._panes[: 3 if self.size.width >= _THREE_PANES else 2]
+        return shown if front in shown else [*shown[:-1], front]
 
     def _arrange(self) -> None:
         """Show the panes that have room, divide the height between them and the waterfall, and fill the first."""
@@ -357,8 +367,8 @@ class DetailView(View):
             self.draw(self._now)
 
     def cursor_moved(self, table: LiveTable[Any]) -> None:  # noqa: ARG002
-        if not self.table.is_led and (self._chosen is not self._details and not self._is_framed):
-            self._chosen = self._details
+        if self.table.has_focus and not self.table.is_led and not self._is_framed:
+            self._chosen = None
         self._fitted()
         child = self.snapshot.child if self.snapshot else None
         if self.want().child_id != (child.task.task_id if child else None):
@@ -376,7 +386,7 @@ class DetailView(View):
         """Go to the next or the previous pane. The first pane goes with the waterfall, which takes its keys."""
         if self._enlarged is None:
             panes = self._panes
-            here = self._details if self.table.has_focus and len(self._panes_in_sight()) > 1 else self._chosen
+            here = self._details if self.table.has_focus and len(self._panes_in_sight()) > 1 else self._front
             self._chosen = panes[(panes.index(here) + step) % len(panes)]
             self._arrange()
             (self.table if self._chosen is self._details else self._chosen).focus()
@@ -388,14 +398,14 @@ class DetailView(View):
     def _enlarge(self, pane: TextView | None) -> None:
         if self._enlarged is not None:
             self._enlarged.search("")
-        self._chosen, self._enlarged = self._details, pane
+        self._chosen, self._enlarged = None, pane
         self._fitted()
         self.enter()
 
     def edit_filter(self) -> bool:
         """Search the pane that has the whole height, or else the log."""
         if self._enlarged is None:
-            self._enlarge(self._chosen if self._chosen.has_focus else self.log_view)
+            self._enlarge(self._front if self._front.has_focus else self.log_view)
         self._search.edit("")
         self._draw_found()
         return True
@@ -462,7 +472,7 @@ class DetailView(View):
             )
             follow = [("G", "follow", "focused.scroll_end")] if isinstance(pane, TailView) else []
             return [back, *found, ("/", "search", "screen.filter"), *follow, ("y", "copy", "screen.copy")]
-        opens, folds = "read" if self._chosen.has_focus or in_full(fact) else "", list[Hint]()
+        opens, folds = "read" if self._front.has_focus or in_full(fact) else "", list[Hint]()
         if self.table.has_focus:
             if self.can_answer(fact.question):
                 opens = "answer"
@@ -482,8 +492,8 @@ class DetailView(View):
         # With a list, a click opens the task's page instead (see `on_click`).
         if not self.table.can_focus or self._enlarged is not None:
             return
-        if self._chosen.has_focus:
-            self._enlarge(self._chosen)
+        if self._front.has_focus:
+            self._enlarge(self._front)
         elif self.can_answer(fact.question):
             self.post_message(View.Act("answer"))
         elif other := fact.relative.task_id if fact.relative else fact.leads_to:

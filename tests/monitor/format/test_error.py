@@ -5,8 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dura.monitor.format.cells import plain
-from dura.monitor.task.error import raised_at, traceback_lines
+from dura.monitor.task.error import frames_of, raised_at
 from dura.workers.exception_text import describe
 
 STEP = '  File "/v/lib/python3.11/site-packages/dura/app/context.py", line 131, in step\n    value = fn()\n'
@@ -69,11 +68,8 @@ def test_what_a_worker_stores_of_an_exception_names_the_line() -> None:
     assert "json.loads" in found.code
 
 
-@pytest.mark.parametrize(("last", "kept"), [(PARSE, False), ("", True), (STANDARD, True)])
-def test_a_traceback_has_the_frames_of_dura_only_if_the_error_comes_from_there(last, kept):
+@pytest.mark.parametrize(("last", "own"), [(PARSE, [True, False, True]), (STANDARD, [True, False, False])])
+def test_the_frames_of_dura_and_of_python_are_not_the_applications(last, own):
     traceback = f"{BEGIN}{CALL}{STEP}{last}KeyError: 'price'\n"
     reason = json.dumps({"type": "KeyError", "message": "'price'", "traceback": traceback})
-    text = "\n".join(map(plain, traceback_lines(reason)))
-    assert ("context.py" in text, "fn()" in text) == (kept, kept)
-    assert CALL in text
-    assert text.endswith("KeyError: 'price'")
+    assert [frame.own for frame in frames_of(reason)] == own

@@ -16,6 +16,7 @@ from dura.monitor.task.header import summary
 from dura.monitor.task.page import page_facts
 from dura.records import TaskQuery, Want
 from dura.redaction import Redaction
+from dura_tui.views.row_details import parameters
 
 
 class Site:
@@ -80,7 +81,7 @@ class Site:
     def shown(self, task_id):
         found, now = self.page(task_id), self.clock()
         rows = [" ".join(map(plain, fact.cells)) for fact in page_facts(found, now)]
-        return "\n".join([*map(plain, summary(found, now)), *rows])
+        return "\n".join([*map(plain, (*summary(found, now), *parameters(found))), *rows])
 
     def problems(self):
         return problems(self.monitor.snapshot(with_verdict(Want())), self.clock())

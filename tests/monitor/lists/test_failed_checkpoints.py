@@ -11,7 +11,7 @@ import pytest
 
 from dura import RetryStrategy, process_task
 from dura.monitor.format.cells import plain
-from dura.monitor.task.error import error_lines, traceback_lines
+from dura.monitor.task.error import error_lines, frames_of, short_path
 from dura.monitor.task.explain import task_sentence
 from dura.monitor.task.header import summary
 from dura.monitor.task.page import page_facts, retry_policy
@@ -185,7 +185,7 @@ def test_a_failure_in_a_checkpoint_uses_up_an_attempt_of_the_task(site):
 def test_the_checkpoint_is_listed_as_failed_until_it_has_a_result(site):
     task_id = spawn(site, attempts=2)
     attempt(site, in_a_checkpoint)
-    assert rows(site, task_id)[1:6] == [
+    assert rows(site, task_id)[:5] == [
         ("retry", "after 1m each time, no jitter"),
         ("STEPS", ""),
         ("✓ render", '""'),
@@ -250,5 +250,5 @@ def test_a_task_without_a_limit_is_not_said_to_be_retried_at_once_each_time():
 @pytest.mark.parametrize("margin", ["", "    | "])
 def test_a_traceback_has_the_same_short_paths_as_the_summary(path, margin):
     traceback = f'{margin}  File "{path}", line 7, in send\n{margin}OSError: gone\n'
-    shown = traceback_lines(json.dumps({"type": "OSError", "message": "gone", "traceback": traceback}))
-    assert plain(shown[0]) == f'{margin}  File "shop/tasks/mail.py", line 7, in send'
+    [frame] = frames_of(json.dumps({"type": "OSError", "message": "gone", "traceback": traceback}))
+    assert (short_path(frame.path), frame.line, frame.function) == ("shop/tasks/mail.py", 7, "send")

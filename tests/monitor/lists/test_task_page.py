@@ -28,7 +28,7 @@ def read(site, task):
 
 def lines(site, task):
     """The columns WHAT, VALUE and AT."""
-    found = page_facts(read(site, task), site.clock(), with_values=False)
+    found = page_facts(read(site, task), site.clock())
     return [tuple(plain(fact.cells[column]).strip() for column in (0, 1, 3)) for fact in found]
 
 
@@ -130,7 +130,7 @@ def test_wakes_and_a_refusal_are_listed_with_the_times_at_which_they_happened(si
         ("✗ attempt 2", "the same", times[1]),
         ("woken", "by bob", times[2]),
         ("✓ attempt 3", "", times[2]),
-        ("◐ review", "asks Ship it?", times[2]),
+        ("? review", "asks Ship it?", times[2]),
     ]
     end = later(site)
     site.engine.answer_question(task_id=task.task_id, answer=False, actor="eve")

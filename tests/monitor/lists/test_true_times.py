@@ -12,8 +12,9 @@ import pytest
 
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.monitor import Monitor
+from dura.monitor.task.time_axis import Bar
+from dura.monitor.task.waterfall import waterfall
 from dura.records import AttemptRow, Snapshot, Want
-from dura_tui.views import timeline
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
@@ -152,11 +153,12 @@ def check(life: Life) -> None:
     held = [*life.held[:-1], (since, now)]
     # When an interrupted attempt was claimed again is not known, and of several interruptions only the last is.
     known = [attempt.run_id for attempt in detail.attempts if _claims(attempt, held, now) <= 2]
-    for track in timeline.tracks(detail, now):
-        for span in track.spans if track.key in known else ():
+    rows = [each for row in waterfall(detail, now) for each in (row, *row.parts)]
+    for row in rows:
+        for span in row.spans if row.run_id in known else ():
             middle = span.start + (span.end - span.start) / 2
             was_held = any(start <= middle <= end for start, (_, end) in zip(life.due, held, strict=True))
-            assert was_held or span.sign != "━", (track.label, span)
+            assert was_held or span.bar not in (Bar.RUNNING, Bar.FAILED), (row.cells[0], span)
 
 
 def _claims(attempt: AttemptRow, held: list[tuple[datetime, datetime]], now: datetime) -> int:

@@ -27,11 +27,9 @@ async def test_a_message_is_sent_with_one_key_and_its_answer_appears(engine, pat
         await says(pilot, "▸ message 2")
         chat.work()
         await says(pilot, "set aside")
-        await pilot.press("t")
-        await says(pilot, "params")
+        await pilot.press("tab")
+        await says(pilot, "Nothing was logged.", "◐ message 2")
         assert "You said" not in text(pilot)
-        await pilot.press("t")
-        await says(pilot, "TIMELINE", "◆ message 2")
 
 
 def test_watch_prints_the_conversation_before_what_the_task_waits_for(engine, path, clock) -> None:
@@ -48,7 +46,7 @@ async def test_a_page_turns_to_the_conversation_when_that_begins(engine, path, c
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", task.task_id)
         await pilot.press("enter")
-        await says(pilot, "params")
+        await says(pilot, "Parameters")
         publish(engine, task, "answer", "Good ", "morning")
         await says(pilot, "Good morning")
 

@@ -337,7 +337,7 @@ def make(
             chatted(engine, clock.advance)
         if retries:
             clock.moment = NOW - timedelta(seconds=50)
-            ids._last = 0  # The timeline reads a run's time from its id, and the clock has gone back.
+            ids._last = 0  # Ids hold their time, and the clock has gone back.
             retried(engine, clock)
         if schedules:
             scheduled(engine)

@@ -24,7 +24,7 @@ async def test_the_page_names_the_checkpoint_and_enter_shows_the_whole_path(
     process_task(engine, handlers={"mail": mail}, task=claim(engine))
     async with running(path, clock, size=(140, 45)) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "in step send", "STEPS", "TIMELINE", f'File "{short_path(__file__)}"')
-        assert text(pilot).count("✗ send") == 2  # The list and the timeline each have a line for it.
+        await says(pilot, f"{short_path(__file__)}:12 in send", 'raise TimeoutError("no answer")')
+        assert text(pilot).count("✗ send") == 1
         await pilot.press("enter")
         await says(pilot, f'File "{__file__[:60]}')

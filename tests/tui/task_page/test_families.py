@@ -135,12 +135,12 @@ async def test_keys_lead_to_a_child_and_back_and_act_on_the_one_under_the_cursor
         await go_to(pilot, "5", store.parent)
         await pilot.press("enter")
         await press_on(pilot, f"task\0{failed}", "enter")
-        await says(pilot, "child of nightly", "PARENT")
+        await says(pilot, "parent nightly", "no title")
         await pilot.press("escape")
         await press_on(pilot, f"task\0{failed}", "R", "y")
         await says(pilot, "waits for 3 of 12 children")
-        await press_on(pilot, "children", "enter")
-        await until(pilot, lambda: rows_shown(pilot) == 12)
+        await press_on(pilot, "children\0import\0completed", "enter")
+        await until(pilot, lambda: rows_shown(pilot) == 9)
 
 
 async def test_a_plan_names_a_descendant_and_hides_its_secrets(store: Store, clock: ManualClock) -> None:

@@ -14,7 +14,18 @@ from monitor.lists.monitored import finish_step
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
-from tui.support.harness import fail_in_step, go_to, in_dialog, running, says, table, text, until, view
+from tui.support.harness import (
+    fail_in_step,
+    go_to,
+    in_dialog,
+    open_task,
+    running,
+    says,
+    table,
+    text,
+    until,
+    view,
+)
 
 TRACEBACK = 'Traceback (most recent call last):\n  File "/srv/shop/imports.py", line 41, in parse\n    int(row["price"])\n'
 
@@ -47,8 +58,8 @@ async def test_a_failed_task_opens_on_its_error_and_the_line_that_raised_it(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", task_id)
         await pilot.press("enter")
-        await says(pilot, "✗ KeyError: no price", "imports.py:41 in parse", 'int(row["price"])')
-        await says(pilot, "before step parse finished   attempt 1 of 1", "enter traceback")
+        await says(pilot, "✗ failed   KeyError: no price", "imports.py:41 in parse", 'int(row["price"])')
+        await says(pilot, "before step parse finished", "enter read")
         await pilot.press("enter")
         await says(pilot, "why attempt 1 failed", "Traceback (most recent call last)")
 
@@ -113,11 +124,11 @@ async def test_a_log_follows_until_somebody_scrolls_up(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", task.task_id)
         await pilot.press("enter")
-        await says(pilot, "line 59", "t log")
+        await says(pilot, "line 59", "l log")
         note(engine, task, "line 60\n")
         await says(pilot, "line 60")
-        await pilot.press("t")
-        await says(pilot, "line 50", "line 60", "t timeline")
+        await pilot.press("l")
+        await says(pilot, "Log of load", "line 45", "line 60", "● following")
         await pilot.press("k", "k")
         await says(pilot, "scrolled up")
         note(engine, task, "line 61\n")
@@ -143,23 +154,51 @@ async def test_a_log_goes_on_where_the_store_has_cut_its_beginning(
         await says(pilot, "row 01099")
         detail = view(pilot)
         assert isinstance(detail, DetailView)
-        lines = [line for line in detail.log_view.text.splitlines() if line]
+        lines = [line for line in detail.log_view.text.splitlines() if line.startswith("row")]
         first = int(lines[0][4:9])
         assert lines == [f"row {number:05} was read" for number in range(first, 1100)]
         assert first < 100
 
 
-async def test_a_task_that_says_nothing_has_no_line_for_it(
+async def test_a_log_is_opened_from_a_list_and_searched(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = begin(engine)
+    lines = (
+        f"10:00:00 INFO {'SMTP [b]down' if number in (3, 50) else 'row'} {number}\n" for number in range(99)
+    )
+    note(engine, task, "".join(lines))
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", task.task_id)
-        await pilot.press("enter")
-        await says(pilot, "params", "t timeline")
-        shown = {part.id for part in view(pilot).query("#error, #progress, #log") if part.display}
-        assert shown == set()
+        await pilot.press("l")
+        await says(pilot, "Log of load", "10:00:00  INFO   row 98")
+        await pilot.press("slash", *"smtp", "enter")
+        await says(pilot, "match 1 of 2", "SMTP [b]down 3")
+        await pilot.press("n")
+        await says(pilot, "match 2 of 2", "SMTP [b]down 50")
+        await pilot.press("b", "G")
+        await says(pilot, "match 1 of 2", "row 98", "● following")
+        await pilot.press("escape")
+        await says(pilot, "TOOK")
         assert isinstance(pilot.app.focused, LiveTable)
+
+
+async def test_tab_goes_through_the_panes_and_enter_gives_one_the_whole_height(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = engine.spawn_task(name="load", params={"file": "prices.csv", "password": "hunter2"}).task_id
+    async with running(path, clock) as pilot:
+        await open_task(pilot, task_id)
+        await pilot.press("tab")
+        await says(pilot, "Nothing was logged.")
+        await pilot.press("tab")
+        await says(pilot, '"file": "prices.csv"', task_id)
+        assert "hunter2" not in text(pilot)
+        await pilot.press("enter")
+        await says(pilot, "Parameters of load")
+        assert "TOOK" not in text(pilot)
+        await pilot.press("escape", "tab", "tab", "tab")
+        await until(pilot, lambda: isinstance(pilot.app.focused, LiveTable))
 
 
 @pytest.mark.parametrize(

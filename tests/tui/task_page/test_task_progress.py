@@ -2,8 +2,6 @@
 
 import threading
 
-import pytest
-
 from dura import Context, Dura, GiveUp, Step
 from dura.cli import main
 from dura.monitor.task.steps import step_key
@@ -18,35 +16,29 @@ def finish(engine, task, *numbers):
         finish_step(engine, task, f"chunk {number}", None)
 
 
-@pytest.mark.parametrize("done", [62, 10_000])
-async def test_the_latest_step_is_followed_until_the_cursor_moves_and_again_from_the_last_row(
-    path, engine, clock, done
+async def test_the_present_is_followed_until_the_cursor_moves_and_again_from_the_last_row(
+    path, engine, clock
 ):
     engine.spawn_task(name="load", params={})
     task = claim(engine)
-    finish(engine, task, *range(done))
+    finish(engine, task, 0)
     async with running(path, clock, size=(80, 24)) as pilot:
         await go_to(pilot, "5", task.task_id)
-        await says(pilot, f"✓ chunk {done - 1}")
-        finish(engine, task, done)
-        await says(pilot, f"✓ chunk {done}")
+        await says(pilot, "✓ chunk 0", "● after chunk 0")
+        finish(engine, task, 1)
         await pilot.press("enter")
-        await says(pilot, "esc back", f"✓ chunk {done}")
-        finish(engine, task, done + 1)
-        await says(pilot, f"✓ chunk {done + 1}")
-        assert not [word for word in ("null", "attempt 1", "enqueued", "ATTEMPTS") if word in text(pilot)]
+        await says(pilot, "esc back", "● after chunk 1")
         await pilot.press("up")
-        finish(engine, task, done + 2)
-        await says(pilot, f"steps {done + 3}")
-        assert table(pilot).key == step_key(f"chunk {done}")
-        await pilot.press("G")
-        finish(engine, task, done + 3, done + 4)
-        await says(pilot, f"✓ chunk {done + 4}")
-        assert ("unlisted" in table(pilot).keys) == (done > 500)
-        if done > 500:
-            # The rows above are the parameters and all steps that are out of sight.
-            above = 1 + done + 5 - len(table(pilot).keys[table(pilot).scroll_offset.y :])
-            await says(pilot, f"▴ {above:,} above   ")
+        finish(engine, task, 2)
+        # The step under the cursor stays in sight, although it is now one of three repetitions.
+        await says(pilot, "✓ chunk 0…2 ▾", "● after chunk 2")
+        assert table(pilot).key == step_key("chunk 1")
+        await pilot.press("left", "G")
+        finish(engine, task, 3)
+        await says(pilot, "✓ chunk 0…3 ▸", "● after chunk 3")
+        engine.complete_run(run_id=task.run_id, result=4, claim_token=task.claim_token)
+        await says(pilot, "✓ result")
+        assert table(pilot).key == "result"
 
 
 async def test_the_running_step_of_a_long_task_is_visible_without_a_key(path, engine, clock):
@@ -63,7 +55,7 @@ async def test_the_running_step_of_a_long_task_is_visible_without_a_key(path, en
         try:
             async with running(path, clock, size=(80, 24)) as pilot:
                 await pilot.press("5")
-                await says(pilot, "✓ chunk 29", "▶ chunk 30")
+                await says(pilot, "✓ chunk 0…29", "● chunk 30")
         finally:
             may_end.set()
 

@@ -43,7 +43,7 @@ async def test_enter_leads_from_a_task_to_the_end_of_its_chain_and_escape_back(s
         assert f"{last[-8:]} waits for limit key deploy:prod, held by deploy" in unbroken(pilot)
         await pilot.press("enter")
         await gone(pilot, "HELD UP BY")
-        await says(pilot, "▶ upload")
+        await says(pilot, "● upload")
         await pilot.press("escape")
         await says(pilot, "HELD UP BY")
 

@@ -152,7 +152,9 @@ def page_why(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
         tuple((text.lstrip() if place == 0 else text, style) for place, (text, style) in enumerate(line))
         for line in why_lines(detail, now, path)
     ]
-    return lines[:1] if chain and chain[-1].cause is Cause.QUESTION else lines
+    failed = failed_attempt(detail)
+    original = error_headline(failed.failure_reason or "")[1:] if failed else []
+    return [*original, *(lines[:1] if chain and chain[-1].cause is Cause.QUESTION else lines)]
 
 
 def is_usual_wait(detail: TaskDetail) -> bool:

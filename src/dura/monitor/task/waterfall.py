@@ -281,7 +281,11 @@ def _step(fact: Fact, detail: TaskDetail, now: datetime) -> Fact:
     failures = [part for part in fact.parts if part.failure and not part.relative]
     if not failures:
         return replace(fact, cells=(label, value, *fact.cells[2:]))
-    parts, latest = _in_order(fact.parts), failures[-1]
+    # An action comes before an attempt that began at the same moment, since it has caused that attempt.
+    parts = _in_order(
+        sorted(fact.parts, key=lambda part: all(each.bar is not Bar.ACTION for each in part.spans))
+    )
+    latest = failures[-1]
     if waiting := next((part for part in parts if part.key == _NOW), None):
         parts.remove(waiting)
         label, value = (waiting.cells[0][0], *label[1:]), cell(plain(waiting.cells[0][1:]), "yellow")

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import cache
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
 
 import pytest
@@ -22,8 +23,11 @@ from dura import DurableEngine
 from dura.base.states import SleepCause, State
 from dura.monitor.format import cells
 from dura.monitor.lists.store.name_charts import charts
-from dura.monitor.task.header import summary
+from dura.monitor.task.header import page_label, page_status, page_why, summary
 from dura.monitor.task.page import page_facts
+from dura.monitor.task.relatives import awaited_children
+from dura.monitor.task.time_axis import Inks
+from dura.monitor.task.waterfall import waterfall
 from dura.records import (
     AuditQuery,
     AuditRow,
@@ -51,8 +55,9 @@ from dura.records import (
     WorkerRow,
 )
 from dura_tui.settings.view_registry import VIEW_SPECS
-from dura_tui.views import timeline
+from dura_tui.views.row_details import Room, details, parameters
 from dura_tui.widgets.live_table import LiveTable, Row
+from dura_tui.widgets.waterfall_table import WaterfallLines
 from support.runner.searching import SOAK
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain
@@ -289,19 +294,23 @@ async def test_every_view_shows_any_look_at_a_store(
 @settings(max_examples=200 if SOAK else 40, **FEW)
 @given(any_of(TaskDetail), MOMENTS, st.booleans(), st.integers(0, 90))
 def test_any_task_is_drawn_to_scale_and_told_in_lines(
-    detail: TaskDetail, now: datetime, latest: bool, width: int
+    detail: TaskDetail, now: datetime, is_open: bool, width: int
 ) -> None:
     for line in map(cells.plain, summary(detail, now)):
         assert not HARMFUL.search(line), line
         assert not re.search(r"(?<![\w-])-\d+(\.\d+)?(ms|[smhd])\b", line.replace("-1s", "")), line
-    assert page_facts(detail, now)
-    of = timeline.scale(detail, now, latest=latest)
-    assert of.start <= of.end
-    for track in timeline.tracks(detail, now):
-        assert not HARMFUL.search(cells.plain(track.label))
-        assert "-" not in cells.plain(track.note)
-        assert len(cells.plain(timeline.draw(track, of, width))) == width
-    assert len(cells.plain(timeline.axis(of, width))) == width
+    page_facts(detail, now)
+    rows = waterfall(detail, now)
+    drawn = WaterfallLines(rows, detail.task.ended_at or now, 60 + width, has_ended=is_open)
+    heading = (page_label(detail, width), page_status(detail, now), *page_why(detail, now, "shop.db"))
+    snapshot, room = SimpleNamespace(child=detail, deferred=()), Room(60 + width, 20, Inks())
+    for line in (drawn.heading(), *heading, *parameters(detail), awaited_children(detail, width)):
+        assert not HARMFUL.search(cells.plain(line)), line
+    for fact in (*rows, *(part for each in rows for part in each.parts)):
+        line = cells.plain(drawn.line(fact, is_open=is_open))
+        assert not fact.spans or cell_len(line) == 60 + width, line
+        title, note, lines = details(fact, detail, snapshot, now, room)
+        assert not any(map(HARMFUL.search, (line, note, *map(cells.plain, (title, *lines)))))
 
 
 @pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisWarning")
