@@ -31,7 +31,7 @@ lazy from dura.values.parse_typed_input import payload_objection, read_answer
         name="emit",
         hotkey="e",
         label="emit event",
-        help="Emit an event and wake the runs that wait for it",
+        help="Emit an event, and wake the tasks that await it",
         title="Emit an event",
         says="Emits {}",
         verb="emit",

@@ -33,7 +33,7 @@ def _extension(text: str, _: datetime) -> float:
         name="extend",
         hotkey="x",
         label="extend lease",
-        help="Give the worker more time before its lease expires",
+        help="Give a running task more time for its lease",
         title="Extend the lease of {}",
         says="Gives {} more time",
         verb="extend",

@@ -143,7 +143,7 @@ class Spawn(Request):
         name="rerun",
         hotkey="O",
         label="run again",
-        help="Run a task again as a new one, with edited parameters or from the selected step",
+        help="Start a copy, edited or from the selected step",
         title="Run {} again as a new task",
         says="Starts a copy of {}",
         verb="start",

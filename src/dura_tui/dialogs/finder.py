@@ -33,7 +33,7 @@ _MAX_TASKS: Final = 8
 _MAX_STATE_KEYS: Final = 10
 _MAX_TEXT_CHARS: Final = 200
 
-_MIN_LABEL_CELLS: Final = 20
+_MIN_LABEL_CELLS: Final = 12
 _MIN_ABOUT_CELLS: Final = 18
 _BESIDE_LABEL_CELLS: Final = _MIN_ABOUT_CELLS + len("▌  ✓      12345678")
 """The cells that a row keeps for its bar, its sign, its description and an id."""

@@ -1,5 +1,6 @@
 """A step in doubt, and the question whether to undo, are decided in a list that opens with nothing chosen."""
 
+import re
 from dataclasses import dataclass
 
 import pytest
@@ -9,7 +10,8 @@ from support.scenarios.asking_orders import Orders
 from support.stores.claims import started
 from support.stores.stores import dump
 from tui.support.button import LIT
-from tui.support.harness import ask, go_to, in_dialog, running, says, text
+from tui.support.clicking import click
+from tui.support.harness import ask, in_dialog, running, says, text
 
 pytestmark = pytest.mark.sqlite
 
@@ -92,6 +94,20 @@ async def test_a_step_is_not_continued_without_its_result(path, engine, clock, r
         await says(pilot, "fill in, then")
 
 
+async def test_the_mouse_selects_one_choice_at_a_time(path, engine, clock):
+    bank = Bank(path, engine, str)
+    async with running(path, clock) as pilot:
+        await pilot.press("4", "i")
+        for label in ("No, call it again", "Yes, it happened", "No, give up", "Yes, it happened"):
+            await click(pilot, label)
+            assert re.findall(r"● (\w+, \w+)", in_dialog(pilot)) == [" ".join(label.split()[:2])]
+        await pilot.press("a")
+        await click(pilot, "y  Continue")
+        await says(pilot, "✓ answered pay")
+    bank.work()
+    assert (bank.calls, bank.results) == (1, ["a"])
+
+
 async def test_the_form_says_why_the_last_result_was_refused(path, engine, clock):
     bank = Bank(path, engine, Receipt)
     [question] = engine.open_questions()
@@ -130,12 +146,12 @@ async def test_the_form_warns_of_a_call_that_may_still_be_executing(path, engine
         await says(pilot, "may still be executing", "StepTimeout: late", "○ No, call it again")
 
 
-async def test_resume_or_undo_shows_the_evidence_and_waits_for_a_choice(path, engine, clock):
+@pytest.mark.parametrize("view", "1456")
+async def test_resume_or_undo_shows_the_evidence_and_waits_for_a_choice(path, engine, clock, view):
     orders = Orders(path, engine)
-    [task_id] = orders.run(1, KeyError("postcode"))
+    orders.run(1, KeyError("postcode"))
     async with running(path, clock) as pilot:
-        await go_to(pilot, "5", task_id)
-        await pilot.press("i", "y")
+        await pilot.press(view, "i", "y")
         await says(
             pilot, "has failed. Resume or undo?", "✓ charge", "KeyError: 'postcode'", "asking_orders.py:"
         )

@@ -7,7 +7,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from rich.cells import cell_len
 from textual import on
@@ -131,6 +131,8 @@ class AnswerDialog(ActionDialog):
 class DoubtDialog(AnswerDialog):
     """Asks whether the call of a step with `once=True` has had its effect, and if so, for its result."""
 
+    focuses_field: ClassVar[bool] = False
+
     def evidence(self) -> tuple[list[Cell], list[Cell]]:
         try:
             told = json.loads(self._question.details)
@@ -153,29 +155,48 @@ class DoubtDialog(AnswerDialog):
         form = given["properties"]["result"] if given else {}
         self._takes_result, self._wanted = bool(given), printable(describe(form))
         step = clip_middle(printable(self._question.step_name), _MAX_STEP_CELLS)
-        choices = [
-            Choice("Yes, it happened", None, "continues with the result below" if given else "continues"),
-            Choice("No, call it again", AGAIN, f"calls {step} a second time", is_risky=True),
-            Choice("No, give up", FAIL, f"lets {step} fail"),
-        ]
-        self._choice, self._answer = Choices(choices, id="verdict"), field_for(form, "result")
-        self._field = Field(self._answer)
-        self._asked.display = self._field.display = False
-        return self._choice, self._field
+        # The result's field stands between the first choice and the others, so they are two lists that act as one.
+        self._yes = Choices([Choice("Yes, it happened", None, "continues with its result")], id="happened")
+        again = Choice("No, call it again", AGAIN, f"calls {step} a second time", is_risky=True)
+        self._no = Choices([again, Choice("No, give up", FAIL, f"lets {step} fail")], id="not-happened")
+        self._answer = field_for(form, "result")
+        self._field = Field(self._answer).set_class(isinstance(self._answer, Line), "-indented")
+        self._asked.display = self._field.display = self._yes.can_focus = self._no.can_focus = False
+        return self._yes, self._field, self._no
 
-    def on_mount(self) -> None:
-        self.set_focus(self._choice)
+    @property
+    def _place(self) -> int | None:
+        """Which of the three choices is selected."""
+        return self._yes.highlighted if self._no.highlighted is None else self._no.highlighted + 1
 
-    @on(OptionList.OptionHighlighted, "#verdict")
-    def _offer_result(self, event: OptionList.OptionHighlighted) -> None:
-        self._field.display = self._takes_result and event.option_index == 0
-        # The arrows still move in the list from these inputs.
-        if self._field.display and isinstance(self._answer, Line | Rows) and self.focused is self._choice:
-            self.focus_first(self._field)
+    def action_choose(self, step: int) -> None:
+        place = min(step, 0) if self._place is None else self._place + step
+        self._select(place % 3)
+
+    @on(OptionList.OptionSelected, "#happened, #not-happened")
+    def _clicked(self, event: OptionList.OptionSelected) -> None:
+        event.prevent_default()
+        self._select(event.option_index + (event.option_list is self._no))
+
+    def _select(self, place: int) -> None:
+        self._yes.highlighted, self._no.highlighted = (None, place - 1) if place else (0, None)
+        self._field.display, self._return_to = self._takes_result and not place, None
+        # Only from these inputs do the arrows lead on to the next choice.
+        takes_focus = self._field.display and isinstance(self._answer, Line | Rows)
+        self.focus_first(self._field) if takes_focus else self.set_focus(None)
+        self.redraw()
+
+    def hints(self) -> list[str]:
+        hints = super().hints()
+        return hints if isinstance(self.focused, Json | Choices | VerticalScroll) else ["↑↓ choose", *hints]
+
+    @property
+    def is_risky(self) -> bool:
+        return self._place == 1
 
     def answer(self) -> Any:
-        if word := self._choice.parsed():
-            return word
+        if self._place != 0:
+            return self._no.parsed()
         if not self._takes_result:
             return "done"
         if isinstance(self._answer, Json) and not self._answer.text.strip():
@@ -184,12 +205,12 @@ class DoubtDialog(AnswerDialog):
 
     def draw_fields(self) -> None:
         reading = self._answer.reading() if isinstance(self._answer, Line) else ""
-        wanted = clip(reading or self._wanted, self.make_room() * 2 // 3)
+        wanted = clip(reading or self._wanted, self.make_room() // 3)
         self._field.describe("Result", wanted, "" if self.fault else "fits")
 
     @property
     def verb(self) -> str:
-        return ("continue", "call it again", "give up")[self._choice.highlighted or 0]
+        return ("continue", "call it again", "give up")[self._place or 0]
 
 
 class UndoQuestionDialog(ActionDialog):
@@ -235,6 +256,11 @@ class UndoQuestionDialog(ActionDialog):
     def show(self, snapshot: Snapshot, now: datetime) -> None:
         self._doubting = frozenset(task_id for group in snapshot.asking for task_id in group.task_ids)
         super().show(snapshot, now)
+        # A group of one task gets that task's evidence.
+        if self.selection is not None and self.found and self.selection.count == len(self.targets) == 1:
+            self.aim_at(self.targets[0])
+            self.heading_pattern = "{}"
+            self.post_message(self.WantChanged())
 
     def unfit(self, target: Target) -> str:
         if target.task_id in self._doubting:

@@ -106,12 +106,7 @@ class ActionDialog(Dialog[bool]):
         self._other_names: list[str] = []
         """The names in the task's list, which the task's name must not resemble if it is cut."""
         if isinstance(subject, Target):
-            listed = list_with(subject.task_id, self.store.snapshot)
-            row = next((row for row in listed if row.task_id == subject.task_id), subject.as_named)
-            self.label = task_label(row) if subject.task_id else TaskLabel(name=subject.title)
-            self.targets.append(replace(subject, label=str(self.label)))
-            self.matches.are_found, self.heading_pattern = True, action.title
-            self._other_names = [printable(name) for name in {each.name for each in listed}]
+            self.aim_at(subject)
         self._is_harmless = all(map(action.request.is_harmless, self.targets))
 
         self.given: dict[str, Any] = {}
@@ -205,6 +200,11 @@ class ActionDialog(Dialog[bool]):
     def is_harmless(self) -> bool:
         """Whether the action destroys nothing of any target."""
         return self._is_harmless
+
+    @property
+    def is_risky(self) -> bool:
+        """Whether the present choice repeats or destroys something, which makes the button red."""
+        return self.menu.chosen is not None and self.menu.chosen.is_risky
 
     @property
     def ready(self) -> bool:
@@ -305,6 +305,15 @@ class ActionDialog(Dialog[bool]):
             self.focus_first()
 
     # --- the targets -------------------------------------------------------------------------------------------------
+
+    def aim_at(self, target: Target) -> None:
+        """Make this the dialog's only target, named as in its list."""
+        listed = list_with(target.task_id, self.store.snapshot)
+        row = next((row for row in listed if row.task_id == target.task_id), target.as_named)
+        self.label = task_label(row) if target.task_id else TaskLabel(name=target.title)
+        self.selection, self.targets[:] = None, [replace(target, label=str(self.label))]
+        self.matches.are_found, self.heading_pattern = True, self.act.title
+        self._other_names = [printable(name) for name in {each.name for each in listed}]
 
     def wants(self, want: Want) -> Want:
         """Return `want` extended by the next page of targets or, once all are found, by the fields' data.
@@ -550,8 +559,7 @@ class ActionDialog(Dialog[bool]):
             return ("enter", "bold blue"), (", then ", FAINT), dimmed
         if self._lacks_number or not self.can_confirm:
             return ("then ", FAINT), dimmed
-        is_risky = self.menu.chosen is not None and self.menu.chosen.is_risky
-        return cell(button, "bold reverse red" if is_risky else "bold reverse blue")
+        return cell(button, "bold reverse red" if self.is_risky else "bold reverse blue")
 
     def hints(self) -> list[str]:
         """Return the key hints for the bottom border. They name only keys that work with the current focus."""
