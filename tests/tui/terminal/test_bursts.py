@@ -26,7 +26,7 @@ IGNORED = "Keys were ignored"
 MOVES = ["", "", "", "j", "j j", "down", "down", "down down", "j down", "down down k"]
 CANCELS = ["c y", "c esc", "c n", "space space c 2 y"]
 PHRASES = {
-    "approvals": ["enter down y", "enter down down y", "i down y", "enter esc", *CANCELS],
+    "approvals": ["i down y", "i down down y", "i up y", "i esc", *CANCELS],
     "sleeping": ["e 1 enter y", "e 2 enter y", "e esc", "c y", *CANCELS],
     "tasks": ["R y", "R y", "R esc", "space space R 2 y"],
 }
@@ -132,7 +132,7 @@ async def test_fast_keys_make_the_first_writes_of_slow_ones(desk, keyboard, seed
         ("sleeping", "c y y y down c y", 0, "100, 102"),
         (
             "approvals",
-            "enter down y enter down down y enter down y",
+            "i down y i down down y i down y",
             0.15,
             "1, 100, 0, 101, 1, 102",
         ),

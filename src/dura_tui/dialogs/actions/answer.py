@@ -257,7 +257,7 @@ class UndoQuestionDialog(ActionDialog):
         self._doubting = frozenset(task_id for group in snapshot.asking for task_id in group.task_ids)
         super().show(snapshot, now)
         # A group of one task gets that task's evidence.
-        if self.selection is not None and self.found and self.selection.count == len(self.targets) == 1:
+        if self.selection and self.found and len(self.targets) == 1 and not self.matches.remarks():
             self.aim_at(self.targets[0])
             self.heading_pattern = "{}"
             self.post_message(self.WantChanged())

@@ -66,7 +66,7 @@ class Matches:
         errors = count_errors([target.error for target in self.targets if target.error is not None])
         self._errors = counted_errors(errors, len(self.targets)) if errors.different > 1 else []
 
-    def _remarks(self) -> list[Cell]:
+    def remarks(self) -> list[Cell]:
         """Return the lines about the targets' errors, and about the rows that are left out."""
         remarks = list(self._errors)
         for why, kinds in (("changed meanwhile", self.moved), ("action does not apply", self._unfit)):
@@ -86,7 +86,7 @@ class Matches:
 
     def lines(self) -> list[Cell]:
         """Return a line for each of the first targets, and the remarks."""
-        remarks = self._remarks()
+        remarks = self.remarks()
         spare = self._dialog.app.size.height - _MIN_OTHER_ROWS - len(remarks)
         rows = min(max(spare, _MIN_TARGET_ROWS), _MAX_TARGET_ROWS)
         named = self.targets if len(self.targets) <= rows else self.targets[: rows - 1]
