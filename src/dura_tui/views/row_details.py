@@ -98,6 +98,8 @@ def in_full(fact: Fact) -> list[Cell]:
     if (failure := failure_of(fact)) is not None:
         return failure_view(failure.failure or "")
     asked = [cell(line, TITLE) for line in prose_lines(fact.question.text)] if fact.question else []
+    if fact.question and fact.question.in_doubt:
+        del asked[-2:]  # These lines spell the answers for a shell. The monitor has a form.
     return [*asked, *(json_view(fact.json) if fact.json else ())]
 
 

@@ -58,7 +58,7 @@ SUBJECTS = {
         "dura.cli.commands.events_and_messages emit answer _answer_matching _answer_to send _message _topic",
         "dura.cli.commands.spawn spawn rerun _has_params _options",
         "dura.cli.commands.queues_and_state set_state delete_state _key",
-        "dura_tui.dialogs.actions.answer take_task options request action_no",
+        "dura_tui.dialogs.actions.answer take_task options request answer",
         "dura_tui.dialogs.actions.emit unfit fill_in options request action_force _emits _kind",
         "dura_tui.dialogs.actions.special_cases take_task options request",
         "dura_tui.dialogs.actions.spawn options request",

@@ -27,7 +27,6 @@ from dura.monitor.lists.tasks.events_and_approvals import heading
 from dura.monitor.task.error import failed_attempt, raised_at
 from dura.records import Snapshot, TaskDetail, Want
 from dura.records.constants import MAX_DETAIL_WAITS
-from dura.store.undo.undo_question import AGAIN, FAIL
 from dura.values import json_text
 from dura.values.json_schema import describe
 from dura_tui.actions.selection import Selection, Target
@@ -157,8 +156,8 @@ class DoubtDialog(AnswerDialog):
         step = clip_middle(printable(self._question.step_name), _MAX_STEP_CELLS)
         # The result's field stands between the first choice and the others, so they are two lists that act as one.
         self._yes = Choices([Choice("Yes, it happened", None, "continues with its result")], id="happened")
-        again = Choice("No, call it again", AGAIN, f"calls {step} a second time", is_risky=True)
-        self._no = Choices([again, Choice("No, give up", FAIL, f"lets {step} fail")], id="not-happened")
+        again = Choice("No, call it again", "again", f"calls {step} a second time", is_risky=True)
+        self._no = Choices([again, Choice("No, give up", "fail", f"lets {step} fail")], id="not-happened")
         self._answer = field_for(form, "result")
         self._field = Field(self._answer).set_class(isinstance(self._answer, Line), "-indented")
         self._asked.display = self._field.display = self._yes.can_focus = self._no.can_focus = False
@@ -237,11 +236,11 @@ class UndoQuestionDialog(ActionDialog):
         self.set_focus(self.menu)
 
     def _ways(self) -> list[Choice]:
-        again, fail = {"value": AGAIN}, {"value": FAIL}
+        again, fail = {"value": "again"}, {"value": "fail"}
         if self._question:  # Its text explains the two answers by their names.
             return [
-                Choice(f'Resume ("{AGAIN}")', again, "replays the task, as said above", is_risky=True),
-                Choice(f'Undo ("{FAIL}")', fail, "runs the undo steps that it reaches", is_risky=True),
+                Choice('Resume ("again")', again, "replays the task, as said above", is_risky=True),
+                Choice('Undo ("fail")', fail, "runs the undo steps that it reaches", is_risky=True),
             ]
         step = clip_middle(self._failed_step, _MAX_STEP_CELLS) or "what has failed"
         return [

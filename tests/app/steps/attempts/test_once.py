@@ -418,7 +418,7 @@ def test_a_call_that_failed_before_the_step_had_once_is_not_repeated(sandbox, ap
     sandbox.drain()
     deploy(ONCE)
     sandbox.advance(minutes=1)
-    assert ("OSError: reset" in question_of(app).question, done) == (True, ["charge"])
+    assert ("OSError: reset" in question_of(app).details["error"], done) == (True, ["charge"])
     app.answer(handle, "again")
     assert handle.result() == 2
 
@@ -468,7 +468,7 @@ def test_a_call_that_was_cancelled_is_asked_about_when_the_function_makes_it_aga
 
     handle = order.spawn()
     sandbox.advance(minutes=1)
-    assert "interrupted" in question_of(app).question
+    assert "interrupted" in question_of(app).details["error"]
     app.answer(handle, "done")
     assert (handle.result(), done) == (None, ["charge"])
 
