@@ -40,7 +40,12 @@ def report_question(tx: Transaction, task_id: str, name: str, step: str, questio
     """Spawn the notice task that reports a task's `question` (JSON). Return False if none is configured."""
     if rule := _rule(tx, name, "question"):
         asked = _object(question)
-        facts = {"step": step, "message": asked["question"], "details": asked["details"], "to": asked["to"]}
+        message, details = asked["question"], asked["details"]
+        if "doubted_call" in asked and "error" in details:
+            # The errors may hold secrets, which a notice hides in its message, but not in its details.
+            details.pop("refusal", None)  # The question's text has it too.
+            message += f"\nThe call has ended with: {details.pop('error')}"
+        facts = {"step": step, "message": message, "details": details, "to": asked["to"]}
         _spawn(tx, rule, task_id, "question", facts)
     return rule is not None
 

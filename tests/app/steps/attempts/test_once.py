@@ -204,7 +204,7 @@ def test_a_result_that_cannot_be_stored_is_asked_for(sandbox, app, deploy, repli
     replies.append("no receipt")
     handle = deploy(Step("charge", once=True, give_up_on=ValueError)).spawn()
     sandbox.drain()
-    assert "The step's function returned" in question_of(app).question
+    assert "The step's function returned" in question_of(app).details["error"]
     app.answer(handle, {"result": {"number": 7}})
     assert (handle.result(), done) == (7, ["charge"])
 
@@ -268,7 +268,7 @@ def test_the_question_spawns_one_notice(sandbox, deploy, replies):
     @app.on_question
     @app.task
     def tell(notice: Notice) -> None:
-        notices.append((notice.step, "reset" in notice.message))
+        notices.append((notice.step, "reset" in notice.message and "reset" not in str(notice.details)))
 
     replies.append(OSError("reset"))
     handle = order.spawn()
@@ -291,7 +291,7 @@ def test_a_requeued_task_asks_again(sandbox, app, doubted, done, end, from_scrat
     sandbox.drain()
     app.engine.requeue_task(doubted.task_id, keep_checkpoints=not from_scratch)
     sandbox.drain()
-    assert ("no answer" in question_of(app).question, done) == (True, ["charge"])
+    assert ("no answer" in question_of(app).details["error"], done) == (True, ["charge"])
 
 
 def test_a_task_that_was_late_asks_again_after_a_requeue(sandbox, app, deploy, replies, done):

@@ -74,7 +74,7 @@ def test_a_result_that_always_times_out_leaves_a_step_with_once_in_doubt(app, pa
     fail_large(path, "checkpoints", "state")
     with app.workers(1):
         wait_until(app.engine.open_questions)
-        assert "cannot be stored" in app.engine.open_questions()[0].question
+        assert "cannot be stored" in app.engine.open_questions()[0].details["error"]
         app.answer(handle, {"result": "small"})
         assert (handle.result(60), calls) == ("small", [1])
 
@@ -86,7 +86,7 @@ def test_a_result_that_always_times_out_is_asked_for_after_one_call(app, path, k
     fail_large(path, "checkpoints", "state")
     with app.workers(1):
         wait_until(app.engine.open_questions)
-    assert (calls, "statement_timeout" in app.engine.open_questions()[0].question) == ([1], True)
+    assert (calls, "statement_timeout" in app.engine.open_questions()[0].details["error"]) == ([1], True)
     assert rows(path, "SELECT step_name, error::json->>'type' FROM dura_failed_calls") == [
         ("export", "NotStorable")
     ]
