@@ -76,7 +76,8 @@ def test_no_total_of_steps_is_guessed(
     detail: TaskDetail, done: int, total: int | None, declared: bool, said: str
 ) -> None:
     changes: dict[str, Any] = {"steps_done": done, "steps_total": total, "steps_declared": declared}
-    assert f" {said} " in summary_of(detail, **changes)[1]
+    assert f"steps {done} " in summary_of(detail, **changes)[1]
+    assert "~" not in summary_of(detail, **changes)[1]
     assert plain(progress(replace(detail.task, **changes))).startswith(said)
 
 

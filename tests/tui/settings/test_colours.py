@@ -146,7 +146,9 @@ def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Addres
         wait_until(lambda: "resize_image" in terminal.shown().text)
         for view in VIEW_SPECS:
             terminal.press(view.key)
-            title = {"overview": "Problems", "state": "Namespaces"}.get(view.name, view.label)
+            title = {"overview": "Problems", "state": "NAMESPACE", "queues": "READY"}.get(
+                view.name, view.label
+            )
             wait_until(lambda title=title: title in terminal.shown().text.partition("⁷State")[2])  # type: ignore[misc]
         for keys, words in (
             (":", "esc close"),

@@ -1,6 +1,5 @@
 """What the monitor's views have to show of a store from `storm`, asked in SQL: by widget, the lines with digits."""
 
-import os
 from collections import Counter
 from datetime import datetime, timedelta
 from itertools import pairwise
@@ -8,7 +7,7 @@ from typing import Any, Final
 
 from dura.base.clock import to_text
 from dura.base.states import TERMINAL, State
-from dura.base.text.display import plural, size
+from dura.base.text.display import plural
 from dura.monitor.format.cells import GLYPHS
 from dura.monitor.format.format_values import NOTHING, ago, at_least, compact, countdown, rate
 from dura.parsing.durations import duration
@@ -87,13 +86,11 @@ BURST: Final = """
 
 
 def tabs(store: Store) -> str:
-    count = store.tasks("state = 'failed'")
-    failed = count if count < 1_000 else f"{count // 1_000}k" if count < 100_000 else f".{count // 100_000}M"
-    asked = store.one("SELECT count(question) FROM waits")
-    return (
-        "1 Overview 2 Leases 3 Sleeping 4 Tasks 5 Events 6 State "
-        f"7 Failures ({failed}) 8 Approvals ({asked}) 9 Workers 0 Queues a Audit h Schedules"
+    running, sleeping, failed = (
+        count if count < 1_000 else f"{count // 1_000}k" if count < 100_000 else f".{count // 100_000}M"
+        for count in (store.tasks(f"state = '{state}'") for state in ("running", "sleeping", "failed"))
     )
+    return f"¹Overview ²Queues ³Leases {running} ⁴Sleeping {sleeping} ⁵Tasks ⁶Failures {failed} ⁷State"
 
 
 def overview(store: Store) -> Lines:
@@ -266,53 +263,62 @@ def leases(store: Store) -> Lines:
         FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'running' ORDER BY r.claim_expires_at LIMIT 500
         """
     )
-    more, running = "", store.tasks("state = 'running'")
-    if running > 500:
-        more = f"first 500 of {running:,} "
-    # RUN and CRASHES are hidden, since they would be the same in every row.
+    running = store.tasks("state = 'running'")
+    # ATTEMPT and CRASHES are hidden, since they would be the same in every row.
     assert {(attempt, lost) for *_, attempt, lost, _ in found} == {(1, 0)}
+    held = store.all(
+        """
+        SELECT claimed_by, count(*) FROM (
+            SELECT claimed_by FROM runs WHERE state = 'running' ORDER BY claim_expires_at LIMIT 2000) GROUP BY 1
+        """
+    )
     return {
         "LiveTable": [
-            f"{store.left(expires)} {name} {task_id[-8:]} {queue} {store.ago(started)} {worker}"
-            for expires, name, task_id, queue, started, _, _, worker in found
+            *(f"? {worker} {at_least(f'{count:,}', running >= 2000)} busy" for worker, count in held),
+            *(
+                f"{name} {task_id[-8:]} {queue} {store.ago(started)} {store.left(expires)}"
+                for expires, name, task_id, queue, started, *_ in found
+            ),
         ],
-        "status": [f"{more}{found[0][1]} {found[0][2][-8:]} worker {found[0][7]}"],
+        **({"caption": [f"Leases the first 500 of {running:,}"]} if running >= 500 else {}),
     }
 
 
 def sleeping(store: Store) -> Lines:
-    found = store.all(
+    waits = store.all(
         """
-        SELECT r.available_at, r.sleep_cause, t.task_name, t.task_id, t.queue, r.attempt, w.event_name, w.step_name,
-               w.question ->> 'question', t.max_attempts
-        FROM runs r JOIN tasks t ON t.task_id = r.task_id LEFT JOIN waits w ON w.run_id = r.run_id
-        WHERE r.state = 'sleeping' ORDER BY r.available_at, r.rowid LIMIT 500
+        SELECT w.question ->> 'question', w.event_name, t.task_name, t.task_id, w.step_name, t.queue, w.asked_at
+        FROM waits w JOIN tasks t ON t.task_id = w.task_id ORDER BY w.question IS NULL, w.run_id LIMIT 500
         """
     )
-    lines, retries = [], []
-    for due, cause, name, task_id, queue, attempt, event, step, question, limit in found:
-        run, which = (
-            (f"{attempt}/{limit}", f"attempt {attempt} of {limit}")
-            if limit
-            else (attempt, f"attempt {attempt}")
-        )
-        error = _in_attempt(_latest_error(store, task_id) or "", attempt - 1)
-        retries.append(f"{which} " if cause == "backoff" else "")
-        what = (
-            {
-                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} attempt {run}; {error}",
-                "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
-            }.get(cause)
-            or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
-        )
-        lines.append(f"{store.left(due)} {what}")
+    first = "SELECT * FROM runs WHERE state = 'sleeping' ORDER BY available_at, rowid LIMIT 500"
+    folds = store.all(
+        f"""
+        SELECT t.task_name, r.sleep_cause, r.queue = 'images', count(*), min(r.available_at),
+               t.task_id, r.queue, t.enqueue_at
+        FROM ({first}) r JOIN tasks t ON t.task_id = r.task_id WHERE r.sleep_cause != 'event' GROUP BY 1, 2, 3
+        """
+    )
     asleep = store.tasks("state = 'sleeping'")
-    due = datetime.fromisoformat(found[0][0])
-    more = f"first 500 of {asleep:,} " if asleep > 500 else ""
-    return {
-        "LiveTable": lines,
-        "status": [f"{more}{found[0][2]} {found[0][3][-8:]} {retries[0]}due {due:%Y-%m-%d %H:%M:%S} UTC"],
-    }
+    is_cut, asked, timed = asleep >= 500, sum(bool(each[0]) for each in waits), sum(each[3] for each in folds)
+    counts = {"Needs you": asked, "Awaited events": len(waits) - asked, "By due time": timed}
+    lines = [f"{heading} {at_least(str(count), is_cut)}" for heading, count in counts.items()]
+    for question, event, name, task_id, step, queue, since in waits:
+        words = ("?" if question else "◆", name, question or event, step, task_id[-8:], queue)
+        then = "queue paused" if queue == "images" else "no timeout"
+        lines.append(" ".join([*words, *([store.ago(since)] if since else []), then]))
+    for name, cause, is_paused, count, due, task_id, queue, spawned in folds:
+        then = "queue paused" if is_paused else "retries" if cause == "backoff" else "starts"
+        if count == 1:
+            when = f"{store.ago(spawned)} {store.left(due)}"
+            lines.append(f"◐ {name} its start time {task_id[-8:]} {queue} {when} {then}")
+            continue
+        sign = "↻" if cause == "backoff" else "◐"
+        lines.append(
+            f"{sign} {name} \N{MULTIPLICATION SIGN}{at_least(str(count), is_cut)} ▸ {store.left(due)} {then}"
+        )
+    caption = f"Sleeping the first {len(waits) + timed:,} waits of {asleep:,} sleeping tasks"
+    return {"LiveTable": lines, **({"caption": [caption]} if is_cut else {})}
 
 
 def _in_attempt(error: str, attempt: int) -> str:
@@ -325,6 +331,10 @@ def _latest_error(store: Store, task_id: str) -> str | None:
         "WHERE task_id = ? AND state = 'failed' ORDER BY attempt DESC LIMIT 1)",
         task_id,
     )
+
+
+def _word(state: str) -> str:
+    return "○ ready" if state == "pending" else f"{GLYPHS[state]} {state}"
 
 
 def tasks(store: Store) -> Lines:
@@ -375,15 +385,16 @@ def tasks(store: Store) -> Lines:
             then += f" earlier: {error}"
         of = f"/{limit}" if limit else ""
         rank = f" {priority}" if any(row[4] != priority for row in found) else ""
-        word = "↻ retrying" if (state, cause) == ("sleeping", "backoff") else f"{GLYPHS[state]} {state}"
+        word = "↻ retrying" if (state, cause) == ("sleeping", "backoff") else _word(state)
+        word = "? needs you" if then.startswith("asks ") else word
         line = (
             f"{word} {name} {task_id[-8:]} {queue}{rank} {attempts}{of} {NOTHING} {then} {store.ago(spawned)}"
         )
         lines.append(line.strip())
     counts = {each: store.tasks(f"state = '{each}'") for each in ("pending", "running", "sleeping", "failed")}
-    totals = " ".join(f"{GLYPHS[each]} {compact(count)} {each}" for each, count in counts.items())
+    totals = " ".join(_word(each).replace(" ", f" {compact(count)} ") for each, count in counts.items())
     return {
-        "caption": [f"1 to 200 of {store.tasks():,} newest first {totals}"],
+        "caption": [f"Tasks 1 to 200 of {store.tasks():,} newest first {totals}"],
         "LiveTable": lines,
         "status": [f"{found[0][1]} {found[0][2][-8:]}"],
     }
@@ -399,7 +410,7 @@ def events(store: Store) -> Lines:
     emitted = store.all("SELECT event_name, payload, emitted_at FROM events ORDER BY rowid DESC")
     return {
         "LiveTable": [
-            f"◆ awaited hotel.answered {plural(len(waiting), 'run')} wait {NOTHING}",
+            f"◆ awaited hotel.answered {plural(len(waiting), 'task')} wait {NOTHING}",
             *(f"{name} {task_id[-8:]} step reply {NOTHING}" for name, task_id in waiting),
             *(f"✓ emitted {name} {payload} {store.ago(at)} ago a program" for name, payload, at in emitted),
         ]
@@ -442,7 +453,7 @@ def failures(store: Store) -> Lines:
     retrying = f"{'≥' * (tried > 500)}{retried} retrying, " * bool(retried)
     return {
         "caption": [
-            f"{failed} by error {plural(attempts, 'failed attempt')}, the oldest {store.ago(oldest)} ago"
+            f"Failures {failed} by error {plural(attempts, 'failed attempt')}, the oldest {store.ago(oldest)} ago"
         ],
         "LiveTable": [
             f"{'past' if not tasks and seen.get(error) == attempts else compact(tasks)} "
@@ -451,80 +462,6 @@ def failures(store: Store) -> Lines:
             for error, tasks, attempts, at, names in groups
         ],
         "status": [f"{whose}: {of_first:,} tasks failed, {retrying}{tried:,} failed attempts"],
-    }
-
-
-def approvals(store: Store) -> Lines:
-    found = store.all(
-        """
-        SELECT w.question ->> 'question', w.event_name, t.task_name, t.task_id, w.step_name, t.queue, COALESCE(w.asked_at, t.enqueue_at)
-        FROM waits w JOIN tasks t ON t.task_id = w.task_id ORDER BY w.question IS NULL, w.run_id
-        """
-    )
-    lines = []
-    for question, event, name, task_id, step, queue, since in found:
-        what, params = (f"? {question}", "") if question else (event, " null")
-        lines.append(f"no deadline {what} {name} {task_id[-8:]} {step} {queue} {store.ago(since)}{params}")
-    asked = sum(question is not None for question, *_ in found)
-    return {
-        "caption": [f"{asked} open questions {len(found) - asked:,} waits for an event"],
-        "LiveTable": lines,
-        "status": [
-            f"{found[0][2]} {found[0][3][-8:]} step ask, asked {store.ago(found[0][6])} ago, never expires"
-        ],
-    }
-
-
-def workers(store: Store) -> Lines:
-    ended = {
-        state: f"SELECT claimed_by AS key, {state}_at AS at FROM runs WHERE state = '{state}'"
-        for state in ("completed", "failed")
-    }
-    rates = sum(map(store.per_minute, ended.values()), Counter[str]())
-    hour = {
-        state: store.all(
-            f"SELECT key FROM ({found}) WHERE at >= ? ORDER BY at DESC LIMIT 2000", store.before(3600)
-        )
-        for state, found in ended.items()
-    }
-    cut = max(map(len, hour.values())) == 2000
-    held = store.all(
-        """
-        SELECT r.claimed_by, t.task_name, t.task_id, r.claim_expires_at, r.started_at FROM runs r JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'running' ORDER BY r.claim_expires_at LIMIT 2000
-        """
-    )
-    lines = []
-    for worker in ("ada", "ben", "cleo", "dora"):
-        runs = [run for run in held if run[0] == worker]
-        counts = [at_least(compact(found.count((worker,))), cut) for found in hour.values()]
-        last = store.one(f"SELECT max(at) FROM ({' UNION ALL '.join(ended.values())}) WHERE key = ?", worker)
-        last = max([last, *(started for *_, started in runs)])
-        holds = at_least(compact(len(runs)), len(held) == 2000)
-        lines.append(
-            " ".join(
-                [
-                    worker,
-                    "? unknown",
-                    holds,
-                    *(store.left(runs[0][3]) for _ in runs[:1]),
-                    rate(rates[worker]),
-                    *counts,
-                    store.ago(last),
-                    *(run[1] for run in runs[:1]),
-                ]
-            )
-        )
-        lines += [
-            f"● {name} {task_id[-8:]} {store.left(expires)} {store.ago(started)}"
-            for _, name, task_id, expires, started in runs[:5]
-        ]
-    caption = f"4 workers 4 unknown {at_least(plural(len(held), 'lease'), len(held) == 2000)} {rate(sum(rates.values()))} runs per minute"
-    file, log = os.stat(store.path).st_size, os.stat(f"{store.path}-wal").st_size
-    return {
-        "caption": [f"{caption}{' counting only the latest runs' if cut else ''}"],
-        "LiveTable": lines,
-        "file": [f"file {size(file)} wal {size(log)}"],
     }
 
 
@@ -569,7 +506,7 @@ def audit(store: Store) -> Lines:
         lines.append(f"{at[11:19]} {action} {what} {before} → {after} ann {reason or ''}".strip())
     at, action, target, *_, reason = found[0]
     return {
-        "caption": [f"{len(found)} entries"],
+        "caption": [f"Audit {len(found)} entries"],
         "LiveTable": lines,
         "status": [f"because {reason} {at[:19].replace('T', ' ')} UTC {action} {target} by ann"],
     }

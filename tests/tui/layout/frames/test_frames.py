@@ -90,13 +90,13 @@ async def test_from_190_columns_a_long_list_has_its_task_beside_it_until_f_hides
         await pilot.press("5")
         assert titles(pilot) == ["Tasks"]
         await pilot.resize_terminal(190, 35)
-        await shows(pilot, "╮╭─ Task ─", "F hide task")
+        await shows(pilot, "╮╭─", "F hide task")
         await pilot.press("F")
-        await gone(pilot, "╭─ Task ─")
+        await gone(pilot, "F hide task")
         assert (view(pilot).id, view(pilot).outer_size.width) == ("tasks", 190)
         # The task stays hidden while the user opens it and comes back.
         await pilot.press("enter", "escape")
         await says(pilot, "F show task")
         assert titles(pilot) == ["Tasks"]
         await pilot.press("F")
-        await shows(pilot, "╮╭─ Task ─", "F hide task", "enqueued")
+        await shows(pilot, "╮╭─", "F hide task")

@@ -32,11 +32,12 @@ pytestmark = pytest.mark.sqlite
 
 
 def below(pilot: Screen) -> str:
-    """What the screen shows between the line below the list's last row and the status line."""
-    lines = text(pilot).splitlines()[view(pilot).region.bottom : -2]
-    if lines and lines[0].startswith("╭─ Task ──"):
-        return "\n".join(line[1:-1].rstrip() for line in lines[1:-1])
-    return "\n".join(lines[1:]) if lines and lines[0].startswith("─ Task ──") else ""
+    """What the screen shows between the list and the line of keys."""
+    return "\n".join(text(pilot).splitlines()[view(pilot).region.bottom : -1]) if page(pilot).display else ""
+
+
+def page(pilot: Screen):
+    return monitor(pilot).main.panes.views["detail"]
 
 
 async def test_a_short_list_has_the_page_of_its_task_below_it_and_keeps_the_keys(
@@ -76,7 +77,7 @@ async def test_the_page_makes_way_for_a_list_that_grows_but_a_frozen_list_stands
         assert short_id(first) in below(pilot)
         await pilot.press("p")
         await says(pilot, "1 to 14 of 14")
-        await gone(pilot, "enqueued")
+        assert not page(pilot).display
         assert monitor(pilot).main.want().task_id is None
 
 
@@ -152,7 +153,8 @@ async def test_a_bar_drains_until_the_lease_ends_and_moves_no_column(path, engin
         header = text(pilot).splitlines()[table(pilot).region.y]
         for seconds, shown in (
             (0, f"{'━' * 15} 2m 00s"),
-            (64, f"{'━' * 7}{'─' * 8}    56s"),
+            (59, f"{'━' * 7}{'─' * 8} 1m 01s"),
+            (5, f"{'━' * 7}{'─' * 8}  ▲ 56s"),
             (55, f"━{'─' * 14}   ▲ 1s"),
             (3, "■ overdue 2s"),
         ):

@@ -95,7 +95,7 @@ async def test_a_list_shows_the_newest_row_until_somebody_moves_in_it_then_holds
         for count in range(30, 60, 3):
             table.show_rows(rows(arrived(count)), NOW)
             await settled(pilot.app)
-            assert drawn(pilot)[1].startswith(f"▌row-{count - 1:03}")
+            assert drawn(pilot)[1][1:].startswith(f"row-{count - 1:03}")
             assert "above" not in drawn(pilot)[0]
         table.move_to("row-050")
         await settled(pilot.app)
@@ -110,7 +110,7 @@ async def test_a_list_shows_the_newest_row_until_somebody_moves_in_it_then_holds
         for count in range(90, 120, 3):
             table.show_rows(rows(arrived(count)), NOW)
             await settled(pilot.app)
-            assert drawn(pilot)[1].startswith(f"▌row-{count - 1:03}")
+            assert drawn(pilot)[1][1:].startswith(f"row-{count - 1:03}")
 
 
 async def test_a_row_that_was_opened_is_found_again_however_many_have_come_since() -> None:

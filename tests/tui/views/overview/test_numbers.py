@@ -40,13 +40,20 @@ _OF_SCREEN: Final = re.compile(r"^(Problems|Queues|Running) \d+ of \d+ |^(\d\d:\
 def shown(pilot: Screen) -> Lines:
     """The lines with digits of each widget, without bars and the gaps between columns."""
     without_draining = re.sub(r"(?<=\d[smh]) +[━╸]+", lambda bar: " " * len(bar[0]), text(pilot))
+    # A fold has the count of its tasks and their earliest time. The rest of its row is about its first task.
+    without_draining = re.sub(
+        r"▸.*?(?= (\d+[dhm] )?\d+[dhms]  +[a-z ]+$)",
+        lambda rest: "▸".ljust(len(rest[0])),
+        without_draining,
+        flags=re.MULTILINE,
+    )
     lines, found = without_draining.splitlines(), {}
     for widget in pilot.app.screen.query("Line, Chart, LiveTable"):
         is_of_task = any(each.id == "detail" for each in widget.ancestors)
         if widget.region and widget.id not in ("title", "keys") and not is_of_task:
             left, top, right, bottom = widget.region.corners
             part = [
-                " ".join(re.sub("≤·|[▁-█▀│┃┤└─·■▲]", " ", line[left:right]).split())
+                " ".join(re.sub("≤·|[▁-█▀│┃┤├└─━·■▲]", " ", line[left:right]).split())
                 for line in lines[top:bottom]
             ]
             if part := [line for line in part if re.search(r"\d", line) and not _OF_SCREEN.search(line)]:
