@@ -29,7 +29,7 @@ def test_a_monitor_in_a_wrapper_comes_back_with_its_dialog_also_from_the_backgro
     try:
         terminal.press(shlex.join(["sh", "-c", f"{command}; echo ended with $?"]), "Enter")
         terminal.says("● live")
-        terminal.press("?")
+        terminal.press("5", "s")
         terminal.says("esc close")
         terminal.press("C-z")
         terminal.says("Stopped")
@@ -38,7 +38,7 @@ def test_a_monitor_in_a_wrapper_comes_back_with_its_dialog_also_from_the_backgro
         terminal.says("42nd")
         terminal.press("fg", "Enter")
         terminal.says("esc close", "¹Overview")
-        terminal.press("q", "5")
+        terminal.press("0")
         terminal.says("newcomer", "● live")
         terminal.press("q")
         terminal.says("ended with 0")
