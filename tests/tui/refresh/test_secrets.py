@@ -139,7 +139,7 @@ async def test_what_is_hidden_is_a_gap_in_a_payload_to_begin_with(
         await pilot.press("e")
         await says(pilot, "Give the event a name.")
         pilot.app.screen.query_one("#event", Input).value = "login:2"
-        await says(pilot, "after the event login:1", '"token": <value>')
+        await says(pilot, "from the event login:1", '"token": <value>')
         pilot.app.screen.query_one("#payload").focus()
         await pilot.press("ctrl+t")
         await says(pilot, '"by": "ann"', '"token": <value>')
