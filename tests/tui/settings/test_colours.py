@@ -16,7 +16,7 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.far_end import Terminal
-from tui.support.harness import fill, monitor, running, says
+from tui.support.harness import fill, is_in_front, monitor, running, says
 
 pytestmark = pytest.mark.sqlite
 
@@ -146,10 +146,7 @@ def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Addres
         wait_until(lambda: "resize_image" in terminal.shown().text)
         for view in VIEW_SPECS:
             terminal.press(view.key)
-            title = {"overview": "Problems", "state": "NAMESPACE", "queues": "READY"}.get(
-                view.name, view.label
-            )
-            wait_until(lambda title=title: title in terminal.shown().text.partition("⁷State")[2])  # type: ignore[misc]
+            wait_until(lambda view=view: is_in_front(view, terminal.shown().text))  # type: ignore[misc]
         for keys, words in (
             (":", "esc close"),
             ("?", "esc close"),

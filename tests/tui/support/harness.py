@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -36,6 +37,7 @@ from dura_tui.app import DuraApp
 from dura_tui.background_reader import Feed
 from dura_tui.dialogs.actions import preview
 from dura_tui.settings.config import Settings
+from dura_tui.settings.view_registry import ViewSpec
 from dura_tui.terminal import typeahead
 from dura_tui.views import panes
 from dura_tui.views.view import View
@@ -346,6 +348,14 @@ def runs_shown(pilot: Screen) -> tuple[str | None, ...]:
 def header(pilot: Screen) -> str:
     """The line of tabs."""
     return text(pilot).splitlines()[1] + "  "
+
+
+def is_in_front(spec: ViewSpec, screen: str) -> bool:
+    """Whether the text of a small screen has this view's first heading below the tabs."""
+    heading = {"overview": "Problems", "state": "NAMESPACE", "queues": "Queues|QUEUE"}.get(
+        spec.name, spec.label
+    )
+    return re.search(heading, "\n".join(screen.splitlines()[2:4]), re.IGNORECASE) is not None
 
 
 def rows_shown(pilot: Screen) -> int:

@@ -103,7 +103,7 @@ def test_a_copied_id_reaches_the_terminal(path: Address) -> None:
     engine.close()
     terminal = Terminal("-m", "dura_tui", path, "--no-mouse")
     try:
-        wait_until(lambda: "resize_image" in terminal.shown().text)
+        wait_until(lambda: "● live" in terminal.shown().text)
         terminal.press("5")
         wait_until(
             lambda: (

@@ -15,7 +15,7 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.far_end import Terminal
-from tui.support.harness import fill, go_to, monitor, running, table, text, tick
+from tui.support.harness import fill, go_to, is_in_front, monitor, running, table, text, tick
 
 LOOKS = 12
 
@@ -101,7 +101,7 @@ def test_drawing_differences_shows_what_drawing_everything_shows(engine: Durable
     wait_until(lambda: "resize_image" in terminal.shown().text)
     for view in (*VIEW_SPECS, *reversed(VIEW_SPECS)):
         terminal.press(view.key)
-        wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
+        wait_until(lambda view=view: is_in_front(view, terminal.shown().text))  # type: ignore[misc]
     terminal.press(":")
     wait_until(lambda: "esc close" in terminal.shown().text)
     terminal.press("\x1b")

@@ -158,7 +158,7 @@ def test_the_monitor_works_with_a_textual_that_has_renamed(path: Address, module
     engine.close()
     terminal = Terminal("-c", PROGRAM, module, name, path)
     try:
-        wait_until(lambda: "last 10m" in terminal.shown().text)
+        wait_until(lambda: "● live" in terminal.shown().text)
         terminal.press("5")
         wait_until(lambda: all(word in terminal.shown().text for word in ("newest first", "charge_order")))
         terminal.press("q")
