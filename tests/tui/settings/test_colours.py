@@ -149,7 +149,7 @@ def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Addres
             wait_until(lambda view=view: is_in_front(view, terminal.shown().text))  # type: ignore[misc]
         for keys, words in (
             (":", "esc close"),
-            ("?", "esc close"),
+            ("?", "↑↓ scroll"),
             ("/zq", "zq"),
             ("e", "Emit an event"),
             ("\x10", "enter go"),

@@ -153,10 +153,10 @@ async def test_a_tick_draws_the_countdowns_and_no_other_word(
         monitor(pilot).tick()
         await pilot.pause()
         assert drawn == []
-        before = [set(line.split()) for line in text(pilot).splitlines()[2:-2]]
+        before = [set(line.split()) for line in text(pilot).splitlines()[2 : rows.region.bottom]]
         await tick(pilot, clock, 1)
         assert drawn
-        after = [set(line.split()) for line in text(pilot).splitlines()[2:-2]]
+        after = [set(line.split()) for line in text(pilot).splitlines()[2 : rows.region.bottom]]
         changed = [word for old, new in zip(before, after, strict=True) for word in new - old]
         # Each row has become a second older, and those that move by themselves show when.
         assert len(rows.keys) <= len(changed) <= 3 * len(rows.keys)

@@ -25,9 +25,8 @@ from dura_tui.widgets.live_table import Row
 MAX_LEASES_WITH_STEPS: Final = 100
 """Maximum number of tasks whose steps are counted per refresh. The leases that expire first are chosen."""
 
-_BAR_CELLS: Final = (15, 10, 4)
-_CELLS_BESIDE_BARS: Final = 38
-"""The widths that the two bars can have, and what a row needs besides them and the task's label."""
+_CELLS_BESIDE_BARS: Final = 36
+"""The width that a row needs besides its two bars and the task's label."""
 
 
 @dataclass(slots=True)
@@ -104,8 +103,8 @@ class LeasesView(ListView[Line]):
         leases, width = self.in_order(context.snapshot.leases), self.size.width
         processes = [each for each in _processes(context.snapshot, leases) if self._is_listed(each)]
         self._label_cells = max(self._label_cells, 0, *(cell_len(plain(task_cell(each))) for each in leases))
-        room = (width - self._label_cells - _CELLS_BESIDE_BARS) // 2
-        table = running_table(next((each for each in _BAR_CELLS if each <= room), _BAR_CELLS[-1]))
+        room = width - self._label_cells - _CELLS_BESIDE_BARS
+        table = running_table(15 if room >= 50 else 10 if room >= 20 else 4)
         names = frozenset(printable(each.name) for each in processes)
         name_cells = min(max(map(cell_len, names), default=0), width // 2)
 

@@ -152,10 +152,10 @@ async def test_a_bar_drains_until_the_lease_ends_and_moves_no_column(path, engin
         await pilot.press("3")
         header = text(pilot).splitlines()[table(pilot).region.y]
         for seconds, shown in (
-            (0, f"{'━' * 15} 2m 00s"),
-            (59, f"{'━' * 7}{'─' * 8} 1m 01s"),
-            (5, f"{'━' * 7}{'─' * 8}  ▲ 56s"),
-            (55, f"━{'─' * 14}   ▲ 1s"),
+            (0, f"{'━' * 10} 2m 00s"),
+            (59, f"{'━' * 5}{'─' * 5} 1m 01s"),
+            (5, f"{'━' * 4}{'─' * 6}  ▲ 56s"),
+            (55, f"━{'─' * 9}   ▲ 1s"),
             (3, "■ overdue 2s"),
         ):
             await tick(pilot, clock, seconds)

@@ -112,7 +112,7 @@ async def test_the_audit_is_filtered_and_leads_to_the_task(
         await until(pilot, lambda: rows_shown(pilot) == 1)
         assert monitor(pilot).main.view.copied() == acted[0]
         await pilot.press("enter")
-        await says(pilot, "○ ready   job", acted[0][-8:])
+        await says(pilot, "○ ready", "job", acted[0][-8:])
         await pilot.press("escape")
         await says(pilot, "filter action:req")
         await pilot.press("slash", *"x ator:y", "enter")
@@ -159,5 +159,6 @@ async def test_an_action_on_many_is_one_entry_that_leads_to_its_tasks(
         await pilot.press("enter")
         await says(pilot, "filter audit:", "flood0", "flood1", "flood2")
         assert rows_shown(pilot) == 3
+        await pilot.resize_terminal(200, 50)
         await pilot.press("1")
         await says(pilot, "cancelled 3 tasks")

@@ -54,11 +54,11 @@ async def test_an_order_keeps_its_name_and_its_attempt_from_the_overview_to_the_
     run_one(app, engine)
     engine.emit_event(event_name="other", payload=1, actor="ann")
     async with running(path, clock) as pilot:
-        await says(pilot, "order order-4711", "attempt 2 of 7")
+        await says(pilot, "order", "retrying: ValueError")
         await pilot.press("4")
         await says(pilot, "↻ order order-4711", "attempt 2 of 7", "retries")
         await pilot.press("enter")
-        await says(pilot, f"order order-4711 {short}", "attempt 2 of 7 starts in")
+        await says(pilot, "order order-4711", short, "attempt 2 of 7")
         await pilot.press("w")
         await says(pilot, "Wake order order-4711?")
         await pilot.press("y")

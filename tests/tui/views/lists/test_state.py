@@ -69,7 +69,12 @@ def test_a_change_is_what_was_seen_to_change_and_is_forgotten_after_a_while() ->
 
 def test_matches_are_marked_across_pieces_and_whatever_their_case() -> None:
     line = (("abC", "blue"), ("dEf", ""))
-    assert marked(line, "cd") == (("ab", "blue"), ("C", "blue reverse"), ("d", "reverse"), ("Ef", ""))
+    assert marked(line, "cd") == (
+        ("ab", "blue"),
+        ("C", "blue reverse yellow"),
+        ("d", "reverse yellow"),
+        ("Ef", ""),
+    )
     assert marked(line, "x") == line
     assert marked((("aaa", ""),), "a") == (("a", "reverse"),) * 3
     assert marked((), "a") == ()

@@ -127,7 +127,7 @@ async def test_leases_count_down_and_say_what_happens_at_zero(
     async with running(path, clock) as pilot:
         await pilot.press("3")
         await says(pilot, "8s fails", "fragile", "1m 00s", "resize_image")
-        assert text(pilot).count("fails") == 1
+        assert text(pilot).count("s fails") == 1
         await tick(pilot, clock, 12)
         await says(pilot, "overdue 4s", "fails", "48s")
         assert not re.search(r" -\d", text(pilot))
@@ -161,7 +161,7 @@ async def test_task_detail_shows_a_wait_and_outlives_its_task(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", shop.waiting)
         await pilot.press("enter")
-        await says(pilot, "◐ approval", f"waits for {EVENT}", "· receipt", "key ord_1", "10m")
+        await says(pilot, "◐ approval", f"waits for {EVENT}", "· receipt", "charge_order ord_1", "10m")
         engine.cancel_task(shop.waiting)
         await says(pilot, "⊘ cancelled")
         with plain(path) as connection:
@@ -214,7 +214,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
     engine.emit_event(event_name="noted", actor="ann@web1")
     scheduled(engine)
     async with running(path, clock, size=size) as pilot:
-        opened = {"1": "?v", "3": "x", "4": "c", "8": "e", "6": "R"}
+        opened = {"1": "?:", "3": "x", "4": "c", "8": "e", "6": "R"}
         for number in (view.key for view in VIEW_SPECS):
             keys = opened.get(number, "")
             await pilot.press(number)

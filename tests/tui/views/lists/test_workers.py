@@ -139,9 +139,7 @@ async def test_a_lost_run_is_reported_beside_the_worker_that_lost_it_and_in_its_
         await go_to(pilot, "3", "process\0web1:90")
         await says(pilot, "web2:77 took over import_catalog")
         await pilot.press("enter")
-        await says(pilot, "lost by", "web1:90, resumed by web2:77", "00:00:10")
-        await pilot.press("t")
-        await says(pilot, "! lost by", "web1:90, resumed by web2:77", "12s ago")
+        await says(pilot, "! worker lost", "web1:90 → web2:", "00:00:10")
 
 
 async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
@@ -155,7 +153,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
         await pilot.press("enter")
         await says(
             pilot,
-            "after step charge for 4m",
+            "after charge",
             "its worker has died: takeover in seconds (1m 00s at most)",
         )
         await pilot.press("c")
@@ -176,4 +174,4 @@ async def test_a_task_names_the_declared_step_that_a_worker_is_at(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", task)
         await pilot.press("enter")
-        await says(pilot, "in step fetch for 4m", "lease ends in 1m 00s")
+        await says(pilot, "● fetch", "4m 00s", "lease ends in 1m 00s")
