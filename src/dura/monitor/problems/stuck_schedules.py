@@ -161,7 +161,9 @@ def _stuck(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 yield replace(problem, view="tasks", filter="", task_id=row.held_for.task_id)
         elif (task := row.skipped_for) is not None:
             skipped = plural(row.skipped_in_a_row, "due time")
-            what = f"has skipped {skipped} in a row: its previous task is still {state_word(task.state)}"
+            what = (
+                f"has skipped {skipped} in a row: its previous task is still {state_word(task.state or '')}"
+            )
             yield warning(row.name, what, view="tasks", filter="", task_id=task.task_id)
     for group in (each for each in snapshot.added_schedules if each.stuck):
         count = bound(group.stuck, capped=group.stuck_capped)

@@ -1,6 +1,7 @@
 """The Sleeping view, which lists open questions, awaited events, and the other sleeping tasks by due time."""
 
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -13,7 +14,6 @@ from dura.monitor.format.table import CellContext, Column
 from dura.monitor.lists.tasks.describe_wait import Awaited
 from dura.monitor.lists.tasks.sleeping import WAITING, Waiting, kind_of, sign_of
 from dura.records import Sleeper, Snapshot
-from dura.store.queries.decode_rows import grouped
 from dura_tui.actions.selection import Found, Selection, Target
 from dura_tui.views.build_selection import MAX_SELECTED_ROWS, marked
 from dura_tui.views.list_view import ListView
@@ -75,7 +75,7 @@ class SleepingView(ListView[Line]):
 
     def show_rows(self, context: CellContext) -> int:
         records = self.in_order(WAITING.records(context.snapshot))
-        groups = grouped(records, lambda record: _HEADINGS.get(kind_of(record), _BY_DUE_TIME))
+        groups = _grouped(records, lambda record: _HEADINGS.get(kind_of(record), _BY_DUE_TIME))
         rows: list[Row[Line]] = []
         for heading in (*_HEADINGS.values(), _BY_DUE_TIME):
             if not (members := groups[heading]):
@@ -95,7 +95,7 @@ class SleepingView(ListView[Line]):
 
     def _folded(self, records: Sequence[Waiting], context: CellContext) -> Iterator[Row[Line]]:
         selected = self.table.record
-        for key, members in grouped(records, partial(_fold_key, context=context)).items():
+        for key, members in _grouped(records, partial(_fold_key, context=context)).items():
             if len(members) > 1:
                 # The row under the cursor must not vanish into a fold when a similar task falls asleep.
                 if isinstance(selected, Sleeper) and any(
@@ -116,11 +116,13 @@ class SleepingView(ListView[Line]):
             (" ▾" if fold.key in self._unfolded else " ▸", FAINT),
         )
         shown = {"TASK": name, "ID": EMPTY}
+        # A fold of retries shows the error of its first task, since that says more than "a retry".
+        kind = kind_of(fold.members[0])
+        general = {"STEP": EMPTY, "QUEUE": EMPTY}
+        general |= {} if kind is Awaited.RETRY else {"WAITS FOR": cell(kind.untimed, FAINT)}
         for column, one, other in zip(WAITING.columns, first, last, strict=True):
-            if column.label in ("WAITS FOR", "STEP", "QUEUE") and one != other:
-                shown[column.label] = (
-                    cell(kind_of(fold.members[0]).untimed, FAINT) if column.reserved else EMPTY
-                )
+            if column.label in general and one != other:
+                shown[column.label] = general[column.label]
         cells = tuple(
             shown.get(column.label, own) for column, own in zip(WAITING.columns, first, strict=True)
         )
@@ -188,6 +190,13 @@ class SleepingView(ListView[Line]):
             ("enter", "fold" if fold.key in self._unfolded else "unfold", "screen.open"),
             *super().hints()[1:],
         ]
+
+
+def _grouped[Key](records: Sequence[Waiting], key: Callable[[Waiting], Key]) -> dict[Key, list[Waiting]]:
+    groups = defaultdict[Key, list[Waiting]](list)
+    for record in records:
+        groups[key(record)].append(record)
+    return groups
 
 
 def _can_fold(line: Line) -> bool:

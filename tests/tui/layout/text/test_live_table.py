@@ -103,7 +103,7 @@ async def test_a_list_shows_the_newest_row_until_somebody_moves_in_it_then_holds
             table.show_rows(rows(arrived(count)), NOW)
             await settled(pilot.app)
             assert table.key == "row-050"
-        assert any(line.startswith(" row-050") for line in drawn(pilot))
+        assert any(line.startswith("▌row-050") for line in drawn(pilot))
         assert drawn(pilot)[0].endswith(f"▴ {table.scroll_offset.y} above")
         await pilot.press("g")
         await settled(pilot.app)

@@ -159,6 +159,7 @@ async def test_an_action_on_many_is_one_entry_that_leads_to_its_tasks(
         await pilot.press("enter")
         await says(pilot, "filter audit:", "flood0", "flood1", "flood2")
         assert rows_shown(pilot) == 3
+        engine.pause_queue("default")  # The overview has its recent changes beside the problems.
         await pilot.resize_terminal(200, 50)
         await pilot.press("1")
         await says(pilot, "cancelled 3 tasks")

@@ -76,7 +76,7 @@ def test_matches_are_marked_across_pieces_and_whatever_their_case() -> None:
         ("Ef", ""),
     )
     assert marked(line, "x") == line
-    assert marked((("aaa", ""),), "a") == (("a", "reverse"),) * 3
+    assert marked((("aaa", ""),), "a") == (("a", "reverse yellow"),) * 3
     assert marked((), "a") == ()
     assert "".join(piece for piece, _ in marked((("a[.]a", ""),), "[.]")) == "a[.]a"
 
