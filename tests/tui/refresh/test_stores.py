@@ -51,29 +51,29 @@ async def test_a_key_a_click_and_the_palette_go_to_another_store(
     engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
-    mail.spawn_task(name="send_letter", params=None)
+    mail.spawn_task(name="send_letter", params=None, queue="letters")
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
         await pilot.press("ctrl+g")
-        await says(pilot, "send_letter")
-        assert "charge_order" not in text(pilot)
+        await says(pilot, "letters")
+        assert "resize_image" not in text(pilot)
         await pilot.click(offset=(stores(pilot).index(short_name(str(path))), STORES))
-        await says(pilot, "charge_order")
+        await says(pilot, "resize_image")
         await pilot.press("ctrl+p", *"mail", "enter")
-        await says(pilot, "send_letter")
+        await says(pilot, "letters")
 
 
 async def test_each_store_keeps_its_view_filter_cursor_marks_and_dialog(
     engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
-    letters = [mail.spawn_task(name="send_letter", params=None).task_id for _ in range(3)]
+    letters = [mail.spawn_task(name="send_letter", params=None, queue="letters").task_id for _ in range(3)]
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
         await pilot.press("5", "slash", *"state:pending", "enter")
         await until(pilot, lambda: table(pilot).keys == (shop.pending,))
         await pilot.press("space", "c")
         await says(pilot, f"{short_name(str(path))} · Cancel")
         await pilot.press("ctrl+g")
-        await says(pilot, "send_letter")
+        await says(pilot, "letters")
         await go_to(pilot, "5", letters[1])
         await pilot.press("ctrl+g")
         await says(pilot, f"{short_name(str(path))} · Cancel")
@@ -129,7 +129,7 @@ async def test_an_action_that_ends_while_another_store_is_shown_closes_its_dialo
 async def test_a_store_in_the_background_is_marked_when_it_needs_somebody(
     engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
-    mail.spawn_task(name="send_letter", params=None)
+    mail.spawn_task(name="send_letter", params=None, queue="letters")
     clock.advance(120)
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
         # Its one task waits, and there is no worker.
@@ -147,7 +147,7 @@ async def test_a_store_that_disappears_is_marked_and_the_others_go_on(
             file.unlink()
         await until(pilot, lambda: "mail.db ✗" in stores(pilot))
         assert monitor(pilot).trouble is None
-        engine.spawn_task(name="still_seen", params=None)
+        engine.spawn_task(name="job", params=None, queue="still_seen")
         await says(pilot, "still_seen")
         await pilot.press("ctrl+g")
         await says(pilot, "Trying again")
@@ -162,7 +162,7 @@ async def test_an_alert_rings_for_a_store_in_the_background(
     clock: ManualClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    mail.spawn_task(name="send_letter", params=None)
+    mail.spawn_task(name="send_letter", params=None, queue="letters")
     clock.advance(600)
     settings = Settings(alerts=(parse_alert("oldest-due>5m"),))
     rung: list[str] = []
@@ -225,7 +225,7 @@ def test_a_task_is_followed_in_one_store(capsys: pytest.CaptureFixture[str]) -> 
 async def test_the_first_view_its_filter_and_read_only_are_for_all_stores(
     engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
-    mail.spawn_task(name="send_letter", params=None)
+    mail.spawn_task(name="send_letter", params=None, queue="letters")
     mail.spawn_task(name="print_letter", params=None)
     start = Bookmark("tasks", "name:send_*")
     async with running(path, clock, others=[Path(mail.db_path)], start=start, read_only=True) as pilot:

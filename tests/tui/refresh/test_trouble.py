@@ -49,7 +49,7 @@ async def test_a_reader_that_breaks_is_opened_again(
         broken.pop()
         await says(pilot, "✗ RuntimeError: [b]a bug[/b]")
         broken.pop()
-        await says(pilot, "● live", "charge_order")
+        await says(pilot, "● live", "resize_image")
         await until(pilot, lambda: monitor(pilot).trouble is None)
     assert shop.pending
 

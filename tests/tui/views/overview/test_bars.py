@@ -8,15 +8,14 @@ import pytest
 from dura import RetryStrategy
 from dura.db.settlement import Settlement
 from dura.monitor import Monitor
-from dura.monitor.format.cells import draining_bar, held_for, plain
-from dura.monitor.format.json_output import document
+from dura.monitor.format.cells import held_for, plain
 from dura.monitor.format.table import CellContext
 from dura.monitor.lists.tasks.describe_wait import failed_attempt
-from dura.monitor.lists.tasks.leases_and_sleepers import LEASES, LEASES_ON_NARROW_SCREEN, SLEEPING
-from dura.monitor.lists.tasks.tasks import steps_meter
+from dura.monitor.lists.tasks.leases_and_sleepers import SLEEPING
+from dura.monitor.lists.tasks.running import running_table
 from dura.records import StepRetry, TaskQuery, Want
 from dura.store.claims import settle_and_claim
-from dura_tui.views.simple_lists import MAX_LEASES_WITH_STEPS
+from dura_tui.views.live_tasks.leases import MAX_LEASES_WITH_STEPS
 from monitor.lists.monitored import park
 from support.stores.claims import claim, started
 from tui.support.harness import running, says, text
@@ -46,17 +45,6 @@ def failed_twice(engine, clock) -> None:
     fail(engine, claim(engine))
 
 
-@pytest.mark.parametrize(
-    ("left", "passed", "drawn"),
-    [(600, 0, "━━━━"), (300, 300, "━━··"), (1, 599, "╸···"), (0, 600, ""), (600, -60, "━━━━"),
-     (600, None, "━━━━"), (60, None, "━━··")],
-)  # fmt: skip
-def test_a_bar_drains_over_the_whole_wait_or_its_last_two_minutes(clock, left, passed, drawn) -> None:
-    now = clock()
-    since = None if passed is None else now - timedelta(seconds=passed)
-    assert plain(draining_bar(now + timedelta(seconds=left), now, 4, "", since)) == drawn
-
-
 def test_a_backoff_a_wait_and_a_delay_know_when_they_began(path, engine, clock) -> None:
     failed_twice(engine, clock)
     began = {"hook": clock()}
@@ -83,12 +71,12 @@ def test_a_wait_that_stores_no_beginning_counts_from_the_latest_of_a_few_outcome
     assert sleeper.activity.asleep_since == (None if seconds is None else start + timedelta(seconds=seconds))
 
 
-async def test_80_columns_have_a_bar_for_a_retry_and_name_both_attempts(path, engine, clock) -> None:
+async def test_80_columns_name_the_next_attempt_and_the_error(path, engine, clock) -> None:
     failed_twice(engine, clock)
     clock.advance(300)
     async with running(path, clock) as pilot:
         await pilot.press("4")
-        await says(pilot, " ━━", "attempt 3/10; OSError in attempt 2: no route", "attempt 3 of 10 due")
+        await says(pilot, "attempt 3 of 10 after OSError: no route", "5m 00s  retries")
         await pilot.press("5")
         await says(pilot, "OSError in attempt 2: no route", "next in 5m")
 
@@ -117,48 +105,35 @@ async def test_a_run_that_resumes_is_not_shown_as_a_new_attempt(path, engine, cl
     settle_and_claim.settle(engine.database, Settlement.interruption(claim(engine), 600))
     async with running(path, clock) as pilot:
         await pilot.press("4")
-        await says(pilot, "its time to resume", " due ")
-        assert "attempt 3 of 10 due" not in text(pilot)
+        await says(pilot, "its time to resume")
+        assert "attempt 3 of 10" not in text(pilot)
 
 
 async def test_no_list_cuts_a_count_of_steps(path, engine, clock) -> None:
     steps = [f"page {number}" for number in range(120)]
     finish_steps(engine, started(engine, name="import_" * 9, steps=steps), 116)
     async with running(path, clock) as pilot:
-        await says(pilot, "━━━━━─ 116/120")
+        await says(pilot, "Running", "━─ 116/120")
         await pilot.press("5")
         await says(pilot, "NOW", "━━─ 116/120")
         await pilot.press("3")
-        await says(pilot, "EXPIRES IN", "116/120  in page 116")
+        await says(pilot, "LEASE", "━─ 116/120", "in page 116")
         assert pilot.app.main.panes.views["leases"].want().tasks.limit == MAX_LEASES_WITH_STEPS
 
 
-@pytest.mark.parametrize(
-    ("taken", "shown", "printed"),
-    [((4, 6, 8), "━━──── 2 of ~6", "2 of ~6"), ((3, 6, 12), "2 done", "2 done")],
-)
-def test_steps_are_estimated_only_if_the_tasks_of_a_name_are_alike(
-    path, engine, clock, taken, shown, printed
-) -> None:
-    for count in taken:
-        finish_steps(engine, done := started(engine), count)
-        engine.complete_run(run_id=done.run_id, claim_token=done.claim_token)
-    finish_steps(engine, started(engine), 2)
-    [task] = read(path, clock, RUNNING).tasks.tasks
-    assert (plain(steps_meter(task)), plain(steps_meter(task, thin=False))) == (shown, printed)
-    assert document(task)["steps_total"] == 6
-
-
-@pytest.mark.parametrize("table", [LEASES, LEASES_ON_NARROW_SCREEN], ids=["wide", "narrow"])
-def test_the_lease_of_a_dead_worker_is_red_and_says_where_it_died(path, engine, clock, table) -> None:
+def test_the_lease_of_a_dead_worker_is_red_and_says_where_it_died(path, engine, clock) -> None:
     finish_steps(engine, started(engine), 2)
     snapshot = read(path, clock, RUNNING)
     [lease] = snapshot.leases
-    countdown, _, _, steps, step, *_ = table.cells(lease, CellContext(snapshot))
-    assert (countdown[0][1], plain(steps), plain(step)) == ("", "2 done", "after page 1")
     gone = replace(snapshot, workers=tuple(replace(each, presence="gone") for each in snapshot.workers))
-    countdown, _, _, _, step, *_ = table.cells(lease, CellContext(gone))
-    assert (countdown[0][1], plain(step)) == ("bold red", "✗ gone after page 1")
+    step, progress, left = running_table(8).named("STEP", "PROGRESS", "LEASE")
+    for shown, colour in ((snapshot, "green"), (gone, "red")):
+        context = CellContext(shown)
+        assert [plain(each.cell(lease, context)) for each in (step, progress)] == [
+            "after page 1",
+            "2 steps done",
+        ]
+        assert left.cell(lease, context)[0][1] == colour
 
 
 def test_an_upper_bound_of_a_lease_rounds_up(path, engine, clock) -> None:
@@ -167,9 +142,3 @@ def test_an_upper_bound_of_a_lease_rounds_up(path, engine, clock) -> None:
     clock.advance(172)
     assert plain(held_for(lease, clock())) == "2m"
     assert plain(held_for(replace(lease, held_exact=False), clock())) == "≤3m"
-
-
-def test_a_full_bar_is_never_wider_than_its_cells(clock):
-    now = clock()
-    deadlines = (now + timedelta(seconds=200, milliseconds=each) for each in range(1000))
-    assert {plain(draining_bar(deadline, now, 7, "")) for deadline in deadlines} == {"━" * 7}

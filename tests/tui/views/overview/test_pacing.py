@@ -13,7 +13,7 @@ async def test_a_wake_starts_a_debounced_task_and_warns_one_that_waits_for_its_r
     site.work()
     async with running(path, clock, size=(100, 24)) as pilot:
         await pilot.press("4")
-        await says(pilot, "◷ debounce", "1 spawn of site:[bold]docs", "‖ rate", "crm:acme (1 per 1m)")
+        await says(pilot, "1 spawn of site:[bold]docs", "the rate crm:acme (1 per 1m)")
         await pilot.press("j", "w")
         await says(pilot, "Wake fetch", "gives up its reserved start")
         await pilot.press("escape")
