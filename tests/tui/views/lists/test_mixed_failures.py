@@ -89,7 +89,7 @@ async def test_what_failed_overnight_and_why_takes_at_most_four_keys(path, engin
         await says(pilot, f"14 tasks failed: 12{X} HTTPError: 401 Unauthorized")
         await pilot.press("enter")
         counted = f"12{X} HTTPError: 401 Unauthorized", f" 2{X} HTTPError: 503 Service Unavailable"
-        await says(pilot, f"12{X} 401 Unauthorized", "✗ HTTPError: 401 Unauthorized", *counted)
+        await says(pilot, f"12{X} 401 Unauthorized", "✗ failed   HTTPError: 401 Unauthorized", *counted)
         await pilot.press("R")
         await says(pilot, "Requeues 14", *counted)
         assert all(line in text(pilot).partition("Requeues 14")[2] for line in counted)
