@@ -265,8 +265,10 @@ def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     facts: dict[str, Any] = {"kind": Kind.RETRYING, "weight": 580, "key": f"retrying {symptom.name}"}
     error = f": {main_error(failing.errors) or printable(failing.error)}" if failing and failing.error else ""
     if symptom.tasks and failing is not None:
-        kind, _, message = error.removeprefix(": ").partition(": ")
-        facts |= {"reason": f"retrying: {kind}" if kind else "retrying", "detail": message}
+        commonest = next((text for text, _ in failing.errors.commonest), failing.error)
+        kind = printable(commonest.partition(": ")[0])
+        facts["reason"] = f"retrying: {kind}" if kind else "retrying"
+        facts["detail"] = error.removeprefix(": ").removeprefix(f"{kind}: ")
         facts |= {"since": failing.since, "count": failing.tasks, "capped": failing.capped}
         tasks = bound(failing.tasks, capped=failing.capped)
         lasted = f"for {'at least ' if failing.capped else ''}{ago(failing.since, now)}"

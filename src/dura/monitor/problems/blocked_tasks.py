@@ -620,7 +620,9 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         reason=f"{what}; {waiting}" if due else what,
         detail=fate(last, now).removeprefix("; "),
     )
-    return replace(problem, filter="", subject="") if is_everywhere else problem
+    if is_everywhere:
+        return replace(problem, filter="", subject="")
+    return replace(problem, names=(queue,), reason=f"no worker; {waiting}" if due else "no worker")
 
 
 def _why_unfit(end: Reason, snapshot: Snapshot) -> tuple[str, str]:

@@ -96,6 +96,8 @@ async def test_w_y_wakes_a_retrying_task_from_due_next(
     async with running(path, clock) as pilot:
         await tab_to(pilot, "due")
         await pilot.press("j")
+        engine.spawn_task(name="sooner", params=None, available_after=timedelta(minutes=1))
+        await says(pilot, "sooner")
         assert view(pilot).task_id() == second
         await pilot.press("w", "y")
         assert [is_due(stored(path, clock, each), clock) for each in (first, second)] == [False, True]

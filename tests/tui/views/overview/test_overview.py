@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from dura import DurableEngine
+from dura import Dura, DurableEngine
 from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.monitor.problems.collect import problems, with_verdict
@@ -19,6 +19,7 @@ from support.stores.clocks import ManualClock
 from support.stores.series import living_pool, stopped_pool
 from support.stores.stores import Address
 from tui.support.button import LIT
+from tui.support.company import QUEUES
 from tui.support.harness import (
     Screen,
     ask,
@@ -331,3 +332,17 @@ async def test_a_name_without_history_opens_its_tasks_and_escape_leads_back(
         assert "name:mail" in view(pilot).filter_now
         await pilot.press("escape")
         assert main.shown == "queues"
+
+
+async def test_queues_without_a_worker_are_told_apart_by_their_rows(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    app = Dura(path)
+    app.use(engine)
+    ping = app.task(name="ping")(lambda: None)
+    for queue in QUEUES:
+        ping.options(queue=queue).spawn()
+    with app.workers(1, queues=["default"]):
+        async with running(path, clock) as pilot:
+            await until(pilot, lambda: text(pilot).count("no worker; 1 task waits") == 2)
+            assert all("no worker" in row_of(pilot, region) for region in ("europe", "america"))
