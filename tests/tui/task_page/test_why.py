@@ -28,7 +28,7 @@ async def test_one_key_leads_from_the_first_screen_to_the_line_that_hangs(shop, 
         await pilot.press("X")
         await says(pilot, "build", f"{LIT}Release")
         await pilot.press("escape", "enter")
-        await says(pilot, "has been in step upload for 20m", "self.unstuck.wait(120)", "enter stack")
+        await says(pilot, "has been in step upload for 20m", "self.unstuck.wait(120)", "in call_gateway")
         await pilot.press("enter")
         await says(pilot, "where upload was", 'ctx.step("upload", call_gateway, hangs)')
 

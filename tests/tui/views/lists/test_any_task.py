@@ -299,6 +299,7 @@ def test_any_task_is_drawn_to_scale_and_told_in_lines(
     for line in map(cells.plain, summary(detail, now)):
         assert not HARMFUL.search(line), line
         assert not re.search(r"(?<![\w-])-\d+(\.\d+)?(ms|[smhd])\b", line.replace("-1s", "")), line
+    detail = replace(detail, unfit_payload=None)  # Its form is checked when it is read.
     page_facts(detail, now)
     rows = waterfall(detail, now)
     drawn = WaterfallLines(rows, detail.task.ended_at or now, 60 + width, has_ended=is_open)
