@@ -140,25 +140,25 @@ def send_receipt(order: Order) -> str:
 @app.task(queue="orders")
 def fulfil_order(ctx: Context, order: Order) -> str:
     """Has a bit of everything: an approval, a child, repeated steps, and a mail server that is down."""
-    ctx.step("reserve", logged, 3, f"reserving {len(order.items)} items for {order.number}", "shelf A4")
-    ctx.step("charge", logged, 8, f"charging {order.amount:,} EUR", "ch_031cc4d5")
+    ctx.step("reserve", logged, 8, f"reserving {len(order.items)} items for {order.number}", "shelf A4")
+    ctx.step("charge", logged, 18, f"charging {order.amount:,} EUR", "ch_031cc4d5")
     ctx.on_failure("refund", do, 0.5, f"{order.amount} EUR")
     question = f"Ship order {order.number} for {order.amount:,} EUR?"
     if not ctx.ask("release", question, details=order, to="accounting"):
         return "refused"
     carrier = ctx.spawn(book_carrier, order.number).result()
     for number, item in enumerate(order.items, 1):
-        ctx.step(f"pack {number}", logged, 1, f"packed the {item}", f"box {number}")
-    ctx.step("ship", logged, 4, f"handed over to {carrier}", "PP95246836")
-    retry = RetryStrategy(kind="exponential", base_seconds=2, factor=3, jitter_factor=0)
+        ctx.step(f"pack {number}", logged, 2.5, f"packed the {item}", f"box {number}")
+    ctx.step("ship", logged, 9, f"handed over to {carrier}", "PP95246836")
+    retry = RetryStrategy(kind="exponential", base_seconds=1, factor=4, jitter_factor=0)
     return ctx.step(Step("receipt", attempts=8, retry=retry), mail_receipt, order)
 
 
 @app.task(queue="orders")
 def book_carrier(ctx: Context, order: str) -> str:
     """Finds somebody who takes the parcel."""
-    ctx.step("compare", do, 2, f"3 offers for {order}")
-    return ctx.step("book", do, 3, "Parcel Post")
+    ctx.step("compare", do, 5, f"3 offers for {order}")
+    return ctx.step("book", do, 7, "Parcel Post")
 
 
 def logged(seconds: float, message: str, result: str) -> str:
@@ -169,10 +169,10 @@ def logged(seconds: float, message: str, result: str) -> str:
 
 def mail_receipt(order: Order) -> str:
     """Send a receipt through a mail server that never answers."""
-    logger.info("connecting to smtp.example.com:587")
-    work(5)
+    logger.info("connecting to smtp.example:587")
+    work(9)
     logger.error("no receipt was sent to %s", order.customer)
-    raise TimeoutError("smtp.example.com timed out")
+    raise TimeoutError("smtp.example timed out")
 
 
 @app.task(queue="invoices")

@@ -33,6 +33,7 @@ from dura.app.scheduler import Scheduler
 from dura.base.clock import system_clock
 from dura.base.system.files.user_files import remove_folder
 from dura.workers.background.periodic_jobs import Recorder
+from dura.workers.background.progress_and_log_buffer import start_storing, stop_storing
 from dura.workers.run_handler import Handler
 from dura.workers.worker import default_worker_id
 from dura_tui.demo import shop
@@ -208,7 +209,7 @@ _TROUBLE: Final = timedelta(minutes=2)
 _JAM: Final = timedelta(minutes=7)
 """How long before the present the printer stopped answering."""
 
-_RELEASE: Final = timedelta(seconds=15)
+_RELEASE: Final = timedelta(seconds=24)
 """How long before the present the large order is released. Its receipt has failed a few times since."""
 
 _INVOICES: Final = 20
@@ -495,9 +496,11 @@ def _logging_to(file: Path) -> Iterator[None]:
     root.addHandler(handler)
     shop.logger.setLevel(logging.INFO)
     shop.logger.addFilter(_with_simulated_time)
+    start_storing(handler)  # The tasks of the history run in no pool that would store their lines.
     try:
         yield
     finally:
+        stop_storing(handler)
         shop.logger.removeFilter(_with_simulated_time)
         root.removeHandler(handler)
         handler.close()

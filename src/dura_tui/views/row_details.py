@@ -78,8 +78,7 @@ def details(fact: Fact, detail: TaskDetail, snapshot: Snapshot, now: datetime, r
     # A value stands in full below, so its beginning need not stand above it.
     is_value = fact.json is not None and plain(fact.cells[1])[:1] == fact.json[:1]
     said = [] if is_value or fact.question or not fact.cells[1] else [fact.cells[1]]
-    value = [] if fact.json in (None, "null") else in_full(fact)
-    lines = [*said, *(in_full(fact) if fact.question else value)]
+    lines = [*said, *in_full(fact)]
     return Details(title, "", [*lines, *(room.gap if lines else ()), *_times(fact, detail, now)])
 
 
@@ -100,7 +99,7 @@ def in_full(fact: Fact) -> list[Cell]:
     asked = [cell(line, TITLE) for line in prose_lines(fact.question.text)] if fact.question else []
     if fact.question and fact.question.in_doubt:
         del asked[-2:]  # These lines spell the answers for a shell. The monitor has a form.
-    return [*asked, *(json_view(fact.json) if fact.json else ())]
+    return [*asked, *(() if fact.json in (None, "null") else json_view(fact.json))]
 
 
 def cures(detail: TaskDetail, room: Room) -> list[Cell]:

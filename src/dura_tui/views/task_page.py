@@ -297,6 +297,7 @@ class DetailView(View):
         shown = self._panes[: 3 if self.size.width >= _THREE_PANES else 2]
         return shown if front in shown else [*shown[:-1], front]
 
+    @on(TextView.Changed)
     def _arrange(self) -> None:
         """Show the panes that have room, divide the height between them and the waterfall, and fill the first."""
         shown, head = self._panes_in_sight(), self._head.line_count if self._enlarged is None else 0
@@ -360,7 +361,6 @@ class DetailView(View):
 
     @on(Resize)
     @on(LiveTable.Fitted)
-    @on(TextView.Changed)
     def _fitted(self) -> None:
         # The bars, the titles and the wrapped lines depend on sizes, which are not known before the first layout.
         if self._now is not None:
@@ -369,7 +369,8 @@ class DetailView(View):
     def cursor_moved(self, table: LiveTable[Any]) -> None:  # noqa: ARG002
         if self.table.has_focus and not self.table.is_led and not self._is_framed:
             self._chosen = None
-        self._fitted()
+        self.table.redraw()
+        self._arrange()
         child = self.snapshot.child if self.snapshot else None
         if self.want().child_id != (child.task.task_id if child else None):
             self.post_message(View.WantChanged())

@@ -173,7 +173,7 @@ class WaterfallTable(TitledTable[Fact]):
         if not follows:
             # A step under the cursor stays in sight when it becomes one of several repetitions.
             self._chosen |= {each.key: True for each in self._around_cursor()}
-        self._draw()
+        self.redraw()
         if follows and has_moved_on:
             self.move_to(leading_key)
 
@@ -191,7 +191,7 @@ class WaterfallTable(TitledTable[Fact]):
     def action_unfold(self) -> None:
         if self.record is not None and self.record.parts:
             self._chosen[self.record.key] = True
-            self._draw()
+            self.redraw()
             self._show_parts()
 
     def action_fold(self) -> None:
@@ -200,7 +200,7 @@ class WaterfallTable(TitledTable[Fact]):
         if fact is not None:
             self.move_to(fact.key)
             self._chosen[fact.key] = False
-            self._draw()
+            self.redraw()
 
     def fit(self) -> None:
         super().fit()
@@ -226,7 +226,8 @@ class WaterfallTable(TitledTable[Fact]):
         rows = (fact for fact, _ in _with_parts(self._facts))
         return [fact for fact in rows if any(part.key == self.key for part, _ in _with_parts(fact.parts))]
 
-    def _draw(self) -> None:
+    def redraw(self) -> None:
+        """Draw the rows again, after the cursor has moved or a row was folded."""
         if self._shown_at is None:
             return
         now, ended_at = self._shown_at

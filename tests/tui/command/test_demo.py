@@ -10,11 +10,13 @@ from unittest.mock import patch
 import pytest
 
 from dura import DurableEngine
+from dura.base.clock import system_clock
 from dura.base.states import SleepCause
 from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.monitor.problems.collect import problems
-from dura.records import History, HistoryQuery, TaskQuery, TaskRow, Want
+from dura.monitor.task.waterfall import waterfall
+from dura.records import History, HistoryQuery, TaskDetail, TaskQuery, TaskRow, Want
 from dura.records.monitor.queries import HistoryPeriod
 from dura_tui.demo.shop import world
 from dura_tui.demo.store import DemoStore
@@ -118,6 +120,21 @@ def test_the_first_problem_is_a_hung_step_with_a_line_behind_it(monitor: Monitor
             r"print_label has hung for .*; this blocks 14 other tasks .*printer\.recv\(64\)", first_line()
         )
     )
+
+
+def test_the_large_order_has_a_waterfall_worth_opening(monitor: Monitor) -> None:
+    [order] = tasks(monitor, "fulfil_order")
+
+    def page() -> TaskDetail:
+        detail = monitor.snapshot(Want(task_id=order.task_id, complete=True)).task
+        assert detail is not None
+        return detail
+
+    wait_until(lambda: page().failed_calls)
+    detail = page()
+    names = [plain(row.cells[0][1:]) for row in waterfall(detail, system_clock())]
+    assert names[:7] == ["reserve", "charge", "release", "book_carrier", "pack 1…8", "ship", "receipt"]
+    assert any("smtp.example" in (run.log or "") for run in detail.attempts)
 
 
 def test_runs_sleep_for_every_cause(monitor: Monitor) -> None:

@@ -160,8 +160,8 @@ async def test_each_of_several_questions_is_answered_on_its_line(store: Store, c
         await go_to(pilot, "5", handle.task_id)
         await pilot.press("enter")
         await says(pilot, "waits for 2 answers", "round 1", "restarted")
-        await press_on(pilot, "step\0finance", "enter", "n", "enter", "y")
+        await press_on(pilot, "step\0finance", "enter", "down", "down", "y")
         await says(pilot, "waits for 1 answer")
-        await press_on(pilot, "step\0legal", "enter", "y", "enter", "y")
+        await press_on(pilot, "step\0legal", "enter", "down", "y")
         await says(pilot, "waits for a worker")
     assert handle.result() == [True, False]

@@ -57,7 +57,7 @@ async def test_a_held_key_neither_reads_nor_draws_the_page_which_follows_once_th
         monkeypatch.setattr(panes, "_FOLLOW_SECONDS", 0.01)
         await pilot.press("j")
         await caught_up(pilot)
-        assert short_id(tasks[11]) in text(pilot).splitlines()[4][100:]
+        assert short_id(tasks[11]) in text(pilot).splitlines()[3][100:]
         assert calls["draw"] == 1
 
         calls.clear()

@@ -58,6 +58,8 @@ async def show(pilot: Screen, shop: Shop, number: str) -> None:
 
 KEYS_PRESSED = (
     *[
+        "l",
+        "escape",
         "j",
         "tab",
         "s",

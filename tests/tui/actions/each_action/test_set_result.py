@@ -30,7 +30,7 @@ async def test_a_result_is_checked_as_it_is_typed_and_given_after_another_attemp
     task_id, app = stalled.begin(engine, order)
     async with running(path, clock) as pilot:
         await open_task(pilot, task_id)
-        await pilot.press("g", "j", "j", "H")  # The heading of the steps follows the parameters.
+        await pilot.press("g", "H")
         await says(pilot, "select a step that failed")
         await pilot.press("j", "H")
         await says(pilot, "step charge", "Result type: a whole number")

@@ -73,6 +73,7 @@ async def test_the_plan_of_a_rerun_fills_the_screen_before_it_scrolls(path, engi
     process_task(engine, handlers={"publish": publish}, task=claim(engine))
     async with running(path, clock) as pilot:
         await open_task(pilot, task_id)
+        await pilot.press("right")
         table(pilot).move_to(step_key(names[3]))
         await caught_up(pilot)
         await pilot.press("O")
