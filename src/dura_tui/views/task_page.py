@@ -31,9 +31,9 @@ from dura.monitor.task.steps import Fact, givable_steps
 from dura.monitor.task.time_axis import Inks
 from dura.monitor.task.waterfall import BLOCKED, leading_key, waterfall
 from dura.records import Approval, Cause, Conversation, Lease, Progress, TaskDetail, TaskQuery, Want
-from dura_tui.actions.advice_keys import with_keys
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.selection import Target
+from dura_tui.advice_keys import with_keys
 from dura_tui.app_protocol import dura_app
 from dura_tui.views.row_details import Room, cures, details, failure_of, in_full, parameters
 from dura_tui.views.view import Hint, View

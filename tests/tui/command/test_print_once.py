@@ -139,7 +139,7 @@ def test_the_json_of_a_view_holds_what_the_view_shows(path: Address, shop: Shop)
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("--view", "nope"), "there is no view 'nope': use one of overview, leases"),
+        (("--view", "nope"), "there is no view 'nope': use one of overview, queues"),
         (("--view", "overview", "--filter", "a"), "cannot be filtered in printed output"),
         (("--view", "leases", "--sort", "age"), "--sort works only for the tasks view"),
         (("--filter", "nme:a"), "did you mean name?"),

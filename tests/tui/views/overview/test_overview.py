@@ -10,7 +10,7 @@ from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
-from dura_tui.actions.advice_keys import with_keys
+from dura_tui.advice_keys import with_keys
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import Keymap
 from dura_tui.views.problems import _target
