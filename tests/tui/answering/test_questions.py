@@ -56,10 +56,10 @@ async def test_questions_come_before_events_and_say_who_is_asked(
     path, _ = asked(sandbox, asking.ship, "o1")
     async with running(path, clock, size=(120, 24)) as pilot:
         await pilot.press("4")
-        await says(pilot, "? Ship order o1?", "for ann", "go:1", "8 Approvals (1)")
-        assert table(pilot).keys[0] == event_of(path, "ship")
+        await says(pilot, "Ship order o1?  for ann", "go:1", "Needs you 1")
+        assert table(pilot).key == event_of(path, "ship")
         await pilot.press("slash", *"order", "enter")
-        await until(pilot, lambda: len(table(pilot).keys) == 1)
+        await gone(pilot, "go:1")
 
 
 async def test_yes_or_no_is_chosen_before_it_can_be_sent(sandbox: Sandbox, clock: ManualClock) -> None:
@@ -160,14 +160,15 @@ async def test_a_task_shows_its_question_then_who_answered(sandbox: Sandbox, clo
         await gone(pilot, "green")
         asking.app.engine.answer_question(task_id=handle.task_id, answer="red", actor="ann")
         sandbox.drain()
-        await says(pilot, '"red", answered by ann')
+        await says(pilot, '"red" by ann')
 
 
 async def test_who_may_only_look_is_shown_the_task_instead(sandbox: Sandbox, clock: ManualClock) -> None:
     path, _ = asked(sandbox, asking.paint)
     async with running(path, clock, read_only=True) as pilot:
-        await open_question(pilot, path, "colour")
-        await says(pilot, "asks Which colour?")
+        await go_to(pilot, "4", event_of(path, "colour"))
+        await pilot.press("enter")
+        await says(pilot, "an answer: Which colour?")
         assert "enter answer" not in text(pilot)
         await pilot.press("i")
         await says(pilot, "answer is refused: read-only")
@@ -203,10 +204,10 @@ async def test_no_view_shows_the_engines_own_events(sandbox: Sandbox, clock: Man
     # A traceback names the module of an error.
     reserved = re.compile(r"dura\.(?!errors\.GiveUp)")
     async with running(path, clock, size=(200, 50)) as pilot:
-        for key in "1234578":
+        for key in "1234568":
             await pilot.press(key)
             await until(pilot, lambda: monitor(pilot).main.view.snapshot is not None)
-            assert not reserved.search(text(pilot).replace(str(path), ""))
+            assert not reserved.search(text(pilot).replace(str(path), "")), text(pilot)
         await go_to(
             pilot, "4", str(rows(path, "SELECT run_id FROM runs WHERE task_id = ?", handle.task_id)[0][0])
         )

@@ -128,7 +128,7 @@ async def test_a_payload_that_does_not_fit_is_replaced_on_the_page_of_its_task(
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", handle.task_id)
         await pilot.press("enter")
-        await says(pilot, "replace the payload with `dura set-result")
+        await says(pilot, "replace the payload by setting")
         await pilot.press("H")
         await says(pilot, "Result type: true or false")
         await pilot.press("7")

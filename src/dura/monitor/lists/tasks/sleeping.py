@@ -82,7 +82,8 @@ def _waits_for(row: Waiting, _: CellContext) -> Cell:
     if isinstance(row, Sleeper) and row.stray:
         return cell("nothing: the task has ended, but will still wake", "yellow")
     if row.question:
-        return cell(folded(row.question.text))
+        whom = f"  for {printable(row.question.to)}" if row.question.to else ""
+        return (folded(row.question.text), ""), (whom, FAINT)
     if isinstance(row, Approval) or awaited_by(row) is Awaited.EVENT:
         return cell(Name(printable(row.event_name or "an event")))
     match awaited_by(row):
