@@ -94,7 +94,7 @@ async def test_emit_completes_names_that_runs_wait_for(
         await pilot.press("down")
         await says(pilot, "Wakes   ")
         await type_over(pilot, "nobody:waits")
-        await says(pilot, "No run is waiting for this event.")
+        await says(pilot, "No task is waiting for this event.")
         await pilot.press("escape")
         await gone(pilot, "Emit an event")
     assert audit(path) == []

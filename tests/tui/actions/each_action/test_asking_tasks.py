@@ -136,7 +136,7 @@ async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
         await go_to(pilot, "5", task_id)
         await says(pilot, "resume or undo?")
         await pilot.press("enter")
-        await says(pilot, "failed unexpectedly", "raise copy(self.bug)", "`fail` runs its undo steps")
+        await says(pilot, "failed unexpectedly", "raise copy(self.bug)", "i answer")
         await pilot.press("R")
         await says(pilot, "has failed. Resume or undo?", "● Resume")
         await pilot.press("y")

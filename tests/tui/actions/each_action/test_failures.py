@@ -1,5 +1,6 @@
 """Groups of failures, and requeueing a group: in batches, stopped, refused, with a report."""
 
+import re
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -370,12 +371,12 @@ async def test_the_latest_error_of_a_group_is_shown_below_the_list(
     fail(engine, "ValueError", steps=["load", "push"])
     async with running(path, clock) as pilot:
         await show(pilot, "TimeoutError")
-        await says(pilot, "✗ TimeoutError: boom", "before step push finished")
+        await says(pilot, "TimeoutError: boom", "before step push finished")
         await pilot.press("j")
-        await says(pilot, "✗ ValueError: boom", "before step load finished")
+        await says(pilot, "ValueError: boom", "before step load finished")
         await pilot.resize_terminal(200, 24)
         # There the whole task is beside the list.
-        await until(pilot, lambda: text(pilot).count("✗ ValueError: boom") == 1)
+        await until(pilot, lambda: len(re.findall("✗ failed +ValueError: boom", text(pilot))) == 1)
 
 
 async def test_a_group_repeats_steps_only_once_their_number_was_typed(

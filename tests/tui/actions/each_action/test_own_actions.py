@@ -20,10 +20,10 @@ async def test_questions_are_answered_one_after_the_other(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", events[0])
         assert text(pilot).splitlines()[-1].count("answer") == 1
-        await pilot.press("enter", "y", "y")
-        await until(pilot, lambda: table(pilot).keys == tuple(events[1:]))
-        await pilot.press("enter", "n", "n")
-        await until(pilot, lambda: table(pilot).keys == (events[2],))
+        await pilot.press("i", "down", "y")
+        await until(pilot, lambda: table(pilot).keys[1:] == tuple(events[1:]))
+        await pilot.press("i", "down", "down", "y")
+        await until(pilot, lambda: table(pilot).keys[1:] == (events[2],))
         assert "✓ answered" in text(pilot)
         await pilot.press("5")
         assert "✓ answered" not in text(pilot)
