@@ -73,6 +73,8 @@ def details(fact: Fact, detail: TaskDetail, snapshot: Snapshot, now: datetime, r
         note = ", ".join(filter(None, (name, at(ended, now) if ended else "")))
         lines = [*_error(failure.failure or "", room), EMPTY, *_history(fact, failure, detail, now)]
         return Details(title, note, lines)
+    if fact.leads_to:
+        return Details(title, "", [fact.cells[1], *_frames(detail.why[-1].stack, room.width)])
     if fact.stack:
         return Details(title, fact.title, _frames(fact.stack, room.width))
     # A value stands in full below, so its beginning need not stand above it.

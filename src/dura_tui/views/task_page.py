@@ -220,7 +220,8 @@ class DetailView(View):
             lines = []
         else:
             set_title(self)
-        lines += wrap(page_status(detail, now), width, by_words=True)[:2]
+        first, *rest = wrap(page_status(detail, now), width, by_words=True)
+        lines += [first, sum(rest, EMPTY)] if rest else [first]  # The widget cuts the second line.
         for line in page_why(detail, now, dura_app(self).operator.path):
             # Advice is about the last task of the chain, and the keys act on the first.
             is_advice, offered = plain(line).startswith("→"), () if detail.why[1:] else ACTIONS

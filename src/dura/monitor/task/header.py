@@ -16,6 +16,7 @@ from dura.monitor.format.format_values import (
     countdown,
     counted,
     has_pool_lock,
+    one_line,
     who_paused,
     worker_process,
 )
@@ -113,6 +114,11 @@ def page_status(detail: TaskDetail, now: datetime) -> Cell:
             else ""
         )
         doing = [error, cell(f"{ago(task.ended_at, now)} ago{'' if error else lasted}", FAINT)]
+    elif task.activity.asks and task.remaining is None:
+        left = (
+            cell(f"{countdown(task.due_at, now)} left", FAINT) if task.due_at and task.due_at > now else EMPTY
+        )
+        doing = [_position(detail), cell(one_line(task.activity.asks.partition("\n")[0])), left]
     elif (attempt := _awaited_attempt(task)) and task.ending is None:
         step = task.activity.retry.step_name if task.activity.retry else ""
         is_due = task.due_at is None or task.due_at <= now

@@ -116,7 +116,7 @@ class TimeAxis:
         if not self._ticks:
             widest = max(self._stretches, key=lambda each: (not each.is_folded, each.cells))
             label = at(_moment(widest.start), end)
-            self._ticks = [(widest.first_cell, label)] if len(label) < widest.cells else []
+            self._ticks = [(widest.first_cell, label)] if len(label) + 2 <= widest.cells else []
 
     def heading(self, inks: Inks) -> Cell:
         """Return the line with the times of day, and with the length of each fold."""

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Final
 
-from dura.base.reserved_names import awaited_spawn
+from dura.base.reserved_names import UNDO_QUESTION, awaited_spawn
 from dura.base.states import TERMINAL, OutcomeKind, State
 from dura.base.text.display import number, plural, printable
 from dura.monitor.format import cells
@@ -206,6 +206,8 @@ def _actions(steps: dict[str, Fact], detail: TaskDetail, now: datetime) -> Itera
             reason = cell(printable(f": {action.reason}") if action.reason else "", FAINT)
             steps[name] = replace(steps[name], cells=row(steps[name].cells[0], steps[name].cells[1] + reason))
             continue
+        if action.action == "send" and not action.reason:
+            continue  # The conversation has the message and its sender.
         label = (("◆ ", "cyan"), (plain(fact.cells[0]).strip(), ""))
         step = fact.step if action.action in _ON_A_STEP else None
         yield replace(fact, cells=row(label, fact.cells[1]), step=step, spans=span(Bar.ACTION, action.at))
@@ -272,6 +274,8 @@ def _step(fact: Fact, detail: TaskDetail, now: datetime) -> Fact:
         value = tuple((text.removeprefix(", answered"), style) for text, style in value)
     elif len(value) == 1 and not value[0][1]:
         value = cell(value[0][0], FAINT)
+    if fact.step == UNDO_QUESTION:
+        label = (label[0], ("resume or undo", ""))
     if fact.step in detail.undo_steps:
         label = (*label, (" undo", "yellow"))
     if not fact.spans and not fact.parts and not value:
