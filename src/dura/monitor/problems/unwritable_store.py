@@ -1,11 +1,10 @@
 """Finds the problems that prevent writes to a store, or soon will."""
 
 from collections.abc import Iterator
-from datetime import timedelta
 from typing import Final
 
 from dura.base.text.display import printable, size
-from dura.monitor.problems.problem import Kind, Problem, Severity
+from dura.monitor.problems.problem import Kind, Problem, Severity, seconds_before
 from dura.parsing.durations import duration
 from dura.records import Snapshot, WriteFault
 
@@ -42,7 +41,7 @@ def write_problems(snapshot: Snapshot) -> Iterator[Problem]:
             sentence=f"{'are blocked' if is_partial else 'cannot be written'}: {what}",
             reason="are blocked" if is_partial else "cannot be written",
             detail=what,
-            since=None if fault.seconds is None else snapshot.taken_at - timedelta(seconds=fault.seconds),
+            since=None if fault.seconds is None else seconds_before(snapshot.taken_at, fault.seconds),
             view="workers",
             advice=advice,
         )

@@ -82,7 +82,7 @@ class Round:
         still_open = self.chosen & {*self.questions(), *self.events()}
         can_end = still_open & set(self.questions() if key == "i" else self.events())
         if asked and key == "i":
-            await pilot.press("y", "enter", "y")
+            await pilot.press("down", "y")
         elif asked and "Give the event a name" not in asked:
             await confirm(pilot, payload=key == "e")
         while has_dialog(pilot):
