@@ -181,7 +181,7 @@ async def test_the_screen_outlives_a_restart_and_never_shows_the_password(
         shown = text(pilot)
         await pilot.press("1")
         primary.stop()
-        await says(pilot, "Trying again", "charge_order")
+        await says(pilot, "Trying again", "resize_image")
         shown += text(pilot)
         primary.start()
         await says(pilot, "● live")

@@ -98,7 +98,7 @@ async def test_a_store_that_is_locked_is_waited_for(still: Path, clock: ManualCl
         async with running(still, clock) as pilot:
             await says(pilot, "✗ no data", still.name, "Trying again.")
             holder.execute("ROLLBACK")
-            await says(pilot, "● live", "charge_order")
+            await says(pilot, "● live", "resize_image")
     finally:
         holder.close()
 
