@@ -50,9 +50,6 @@ _DEFAULT_LEASE: Final = timedelta(seconds=DEFAULT_LEASE_SECONDS)
 _MAX_CLAIM_DELAY_SECONDS: Final = 2.0
 """How long an idle worker may take to claim a run that has become due again."""
 
-_LATEST_STEPS: Final = 200
-"""Maximum number of a task's latest steps that are searched for the step that renewed its lease."""
-
 
 class LeaseWatch:
     """Finds leases that have expired or soon will, by tracking them from one monitor snapshot to the next."""
@@ -140,9 +137,11 @@ def _recorded_beginning(tx: ReadTransaction, row: Row) -> datetime | None:
     matches a lease that it began.
     """
     steps = tx.rows(
-        "SELECT updated_at FROM checkpoints WHERE task_id = ? AND updated_at >= ? ORDER BY "
-        "updated_at DESC LIMIT ?",
-        (row["task_id"], row["started_at"], _LATEST_STEPS),
+        """
+        SELECT max(updated_at) FROM checkpoints
+        WHERE task_id = ? AND updated_at >= ? AND substr(updated_at, 21, 6) = substr(?, 21, 6)
+        """,
+        (row["task_id"], row["started_at"], row["claim_expires_at"]),
     )
     end = moment_of(row["claim_expires_at"])
     stored = (*(step[0] for step in steps), row["available_at"], row["started_at"])

@@ -107,7 +107,7 @@ async def test_a_store_that_is_locked_is_waited_for(still: Path, clock: ManualCl
 async def test_an_action_on_a_vanished_file_fails_with_a_reason(still: Path, clock: ManualClock) -> None:
     async with running(still, clock) as pilot:
         await pilot.press("5")
-        await says(pilot, "1 to 8 of 8", "pending")
+        await says(pilot, "1 to 8 of 8", "ready")
         await pilot.press("p")
         still.rename(still.with_suffix(".kept"))
         await pilot.press("c")
