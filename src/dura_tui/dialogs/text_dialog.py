@@ -30,8 +30,6 @@ _FRAME_CELLS: Final = 8
 _KEY_CELLS, _NAME_CELLS, _MIN_DESCRIPTION_CELLS = 5, 18, 24
 """The widths of the help's columns for a key and its name, and the minimum width for its description."""
 
-_SLEEPS: Final = {"backoff": "retrying", "event": "sleeps: waits for an event, an answer or children"}
-
 
 class ReadingDialog(Dialog[None]):
     """A nearly full-screen dialog that shows text which the user can scroll, search and copy."""
@@ -143,10 +141,8 @@ def help_lines(
         lines += [cell(""), cell(group, "bold cyan"), *(line for row in rows for line in _key(*row, room))]
     lines.append(cell(""))
     lines.append(cell("Signs", "bold cyan"))
-    signs = [(glyph, cells.STYLES[name], str(name)) for name, glyph in cells.GLYPHS.items()]
-    signs += [
-        (glyph, "magenta", _SLEEPS.get(name, f"sleeps: {name}")) for name, glyph in cells.CAUSE_GLYPHS.items()
-    ]
+    signs = [(glyph, cells.STYLES[name], cells.state_word(name)) for name, glyph in cells.GLYPHS.items()]
+    signs.append(("◆", "cyan", "waits for an event"))
     lines += [(("  ", ""), (glyph, style), (f"  {word}", "")) for glyph, style, word in signs]
     lines += [
         cell(""),

@@ -111,11 +111,10 @@ async def test_selected_rows_have_contrast_and_errors_have_the_red_of_the_theme(
                 assert (light + 0.05) / (dark + 0.05) >= 4.5
 
 
-def test_states_and_causes_are_told_by_sign_and_word_as_well() -> None:
+def test_states_are_told_by_sign_and_word_as_well() -> None:
     said = [cells.plain(cells.state(state)) for state in cells.GLYPHS]
     assert len({text.split()[0] for text in said}) == len(said)
     assert [text.split()[1] for text in said][:3] == ["ready", "running", "sleeping"]
-    assert len(set(cells.CAUSE_GLYPHS.values())) == len(cells.CAUSE_GLYPHS)
 
 
 def test_the_themes_follow_each_other_in_a_circle() -> None:

@@ -51,16 +51,6 @@ STYLES: Final[dict[str, str]] = {
     State.FAILED: "red",
     State.CANCELLED: FAINT,
 }
-CAUSE_GLYPHS: Final[dict[str, str]] = {
-    SleepCause.EVENT: "◆",
-    SleepCause.BACKOFF: "↻",
-    SleepCause.DELAY: "◷",
-    SleepCause.SLEEP: "◐",
-    SleepCause.DEFERRED: "?",
-}
-
-LIMITED: Final = "‖"
-"""The glyph of a wait for a limit or a rate."""
 
 PRESENCE: Final = {
     "alive": ("● alive", "green"),

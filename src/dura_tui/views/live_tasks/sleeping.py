@@ -78,7 +78,7 @@ class SleepingView(ListView[Line]):
         groups = _grouped(records, lambda record: _HEADINGS.get(kind_of(record), _BY_DUE_TIME))
         rows: list[Row[Line]] = []
         for heading in (*_HEADINGS.values(), _BY_DUE_TIME):
-            if not (members := groups[heading]):
+            if not (members := groups.get(heading)):
                 continue
             if rows:
                 rows.append(Row(f"above\0{heading[0]}", (EMPTY,), None, is_heading=True))
