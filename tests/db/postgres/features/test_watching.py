@@ -177,7 +177,7 @@ async def test_the_screen_outlives_a_restart_and_never_shows_the_password(
         shop = fill(engine)
     async with running(as_ann(address), clock, size=(200, 50)) as pilot:
         await pilot.press("3")
-        await says(pilot, f" on {primary.folder}:5432", "PostgreSQL")
+        await says(pilot, f" on {primary.folder}:5432", "resize_image")
         shown = text(pilot)
         await pilot.press("1")
         primary.stop()
@@ -222,7 +222,7 @@ async def test_a_replica_is_read_on_request_and_actions_go_to_the_primary(
             await pilot.press("c", "y")
             await until(pilot, lambda: engine.get_task(shop.pending).state == "cancelled")
             wait_until(lambda: min(server_of(each).lag_seconds or 0 for each in (both, reading)) > 0.5)
-            assert "pending" in text(pilot)
+            assert "ready" in text(pilot)
             rows(replica.url, "SELECT pg_wal_replay_resume()")
             await harness.gone(pilot, "pending")
     assert run_command(capsys, "wake", reading, shop.delayed).code == 0
