@@ -220,7 +220,7 @@ class DetailView(View):
             lines = []
         else:
             set_title(self)
-        first, *rest = wrap(page_status(detail, now), width, by_words=True)
+        first, *rest = wrap(page_status(detail, now), width)
         lines += [first, sum(rest, EMPTY)] if rest else [first]  # The widget cuts the second line.
         for line in page_why(detail, now, dura_app(self).operator.path):
             # Advice is about the last task of the chain, and the keys act on the first.

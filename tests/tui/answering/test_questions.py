@@ -168,7 +168,7 @@ async def test_who_may_only_look_is_shown_the_task_instead(sandbox: Sandbox, clo
     async with running(path, clock, read_only=True) as pilot:
         await go_to(pilot, "4", event_of(path, "colour"))
         await pilot.press("enter")
-        await says(pilot, "an answer: Which colour?")
+        await says(pilot, "needs you   Which colour?")
         assert "enter answer" not in text(pilot)
         await pilot.press("i")
         await says(pilot, "answer is refused: read-only")

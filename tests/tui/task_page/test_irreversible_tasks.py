@@ -51,7 +51,7 @@ async def test_the_dialog_of_the_question_names_the_step_in_doubt(
         await go_to(pilot, "5", task_id)
         await says(pilot, "resume or undo?")
         await pilot.press("R")
-        await says(pilot, "Resume or undo parcel", "Has 'ship' happened?", "fail: run the undo steps")
+        await says(pilot, "─ parcel", "Has 'ship' happened?", 'Undo ("fail")', "runs the undo steps")
 
 
 async def test_an_answer_to_many_leaves_out_a_task_in_doubt(

@@ -88,7 +88,7 @@ def _waits_for(row: Waiting, _: CellContext) -> Cell:
         return cell(Name(printable(row.event_name or "an event")))
     match awaited_by(row):
         case Awaited.CODE:
-            return (("code that fits", "red"), (f": {one_line(row.unfit or '', 300)}", FAINT))
+            return (("corrected code", "red"), (f": {one_line(row.unfit or '', 300)}", FAINT))
         case Awaited.HANDLER:
             return cell("a worker that knows this task", "red")
         case Awaited.RETRY if row.activity.error:
