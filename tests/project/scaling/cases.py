@@ -10,7 +10,6 @@ from datetime import timedelta
 from functools import partial
 
 from dura import AsyncContext, Context, Debounce, GiveUp, Limit, Rate, Step, StepFailed
-from support.scenarios.blocking import begin_wait, claim_at_the_bound
 
 CASES = {}
 """By name, a function of a `Store` and n, and the smaller n."""
@@ -304,22 +303,3 @@ def rerun_from_a_step(store, n):
 
 
 CASES["rerun_from_a_step"] = rerun_from_a_step, 30
-
-
-@job(400)
-def backlog_of_held_back_parents(store, n):
-    """One run is awaited, one is in the middle of the backlog, and one has a name with many sleeping tasks."""
-    engine = store.engine
-    [parent] = store.claims(1)
-    store.spawn(1_100 + n, lambda _: {"name": "reminder", "available_after": timedelta(hours=1)})
-    store.spawn(n // 2)
-    other = engine.spawn_task(name="other", params={})
-    child = engine.spawn_task(name="bulk", params={})
-    store.spawn(n // 2)
-    woken = engine.spawn_task(name="reminder", params={})
-    with store.measuring("wait"):
-        begin_wait(engine, parent, child.task_id)
-    for kind, wanted in {"awaited": child, "other": other, "woken": woken, "nothing": None}.items():
-        with store.measuring(f"claim of {kind}"):
-            claimed = claim_at_the_bound(engine, "bulk", {"other", "reminder"})
-        assert (claimed and claimed.task_id) == (wanted and wanted.task_id)

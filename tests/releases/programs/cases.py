@@ -1216,8 +1216,9 @@ async def fan_out_of_a_retried_undo_step(c: Calls) -> None:
     raise GiveUp("no")
 
 
-@case_without_ctx("a slow", "b", result=["A", "SLOW", "B"], possible_in_3=False)
+@case_without_ctx("a slow", "", state="failed", result="InvalidRunState", possible_in_3=False)
 async def waiting_without_a_context(c: Calls) -> list[str]:
+    """The upgrade fails the task, so that it repeats nothing."""
     return [c.tasks["child"].spawn(item).result() for item in c.items("a slow b")]
 
 

@@ -5,7 +5,9 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -41,9 +43,19 @@ def wait_until(condition: Callable[[], object], *, within: float = 60.0) -> None
         before = time.thread_time()
         if condition():
             return
-        assert time.monotonic() < deadline, "the condition did not come true in time"
+        assert time.monotonic() < deadline, f"the condition did not come true in time\n{_other_threads()}"
         # A costly condition, such as a snapshot, must leave the processor to what it waits for.
         time.sleep(min(max(0.01, 10 * (time.thread_time() - before)), 0.1))
+
+
+def _other_threads() -> str:
+    """Say where the other threads are, since one of them may hang."""
+    frames = sys._current_frames()
+    return "".join(
+        f"{thread.name}:\n{''.join(traceback.format_stack(frames[thread.ident], limit=4))}"
+        for thread in threading.enumerate()
+        if thread is not threading.current_thread() and thread.ident in frames
+    )
 
 
 def with_own_disks(program: Path, folder: Path, *, within: float) -> str:

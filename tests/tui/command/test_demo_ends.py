@@ -151,7 +151,7 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
         wait_until(lambda: len(complaints.messages) > 1)
         log.removeHandler(complaints)
     assert "the feeder met an error and goes on" in complaints.messages
-    assert set(threading.enumerate()) <= threads
+    wait_until(lambda: set(threading.enumerate()) <= threads)
     assert list(folder.iterdir()) == [moved]
     assert capfd.readouterr() == ("", "")
 

@@ -6,7 +6,6 @@ from _thread import get_ident
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
-lazy from pkgutil import resolve_name
 
 _FORK_SECONDS: Final = 5.0
 """Maximum seconds that a fork waits for the imports of other threads."""
@@ -15,7 +14,7 @@ _FORK_SECONDS: Final = 5.0
 def load_lazy_imports(prefixes: tuple[str, ...], *, leave_out: tuple[str, ...]) -> None:
     """Carry out the lazy imports whose dotted names begin with one of `prefixes`, and with none of `leave_out`."""
     for name in _lazy_names(lambda name: name.startswith(prefixes) and not name.startswith(leave_out)):
-        resolve_name(name)
+        _load(name)
 
 
 def load_if_lazy(module: str, class_name: str) -> None:
@@ -29,7 +28,19 @@ def load_if_lazy(module: str, class_name: str) -> None:
     names = _lazy_names(lambda name: name.partition(".")[0] == package or name.endswith(f".{class_name}"))
     while module not in sys.modules and (name := next(names, None)):
         with suppress(Exception):  # The program gets the same error when it uses the name.
-            resolve_name(name)
+            _load(name)
+
+
+def _load(name: str) -> None:
+    """Import a module, or the module of an attribute. If it is loaded already, this takes none of Python's locks.
+
+    `pkgutil.resolve_name` would try each time to import an attribute as a module.
+    """
+    module, _, last = name.rpartition(".")
+    if module:
+        getattr(__import__(module, fromlist=[last]), last)
+    else:
+        __import__(name)
 
 
 def _lazy_names(is_wanted: Callable[[str], bool]) -> Iterator[str]:

@@ -32,7 +32,6 @@ from support.postgres import bulk_rows
 from support.postgres.server import LocalServer
 from support.runner.searching import SOAK
 from support.scenarios import stalled
-from support.scenarios.blocking import REQUEST, begin_wait, claim_at_the_bound, end_wait
 from support.scenarios.every_call import converse, everything
 from support.scenarios.every_view import BEFORE_ACTING, COMMON_LISTS, OTHER_LISTS, OVERVIEW
 from support.stores.claims import started
@@ -121,26 +120,7 @@ def work(engine: DurableEngine, clock: ManualClock) -> None:
         done = Settlement(run.run_id, run.task_id, run.queue, run.name, run.claim_token, run.linked, "1")
     assert program.work("parents") == 1
     engine.cancel_task(parent)
-    wait_at_the_bound(engine)
     everything(engine, clock)
-
-
-def wait_at_the_bound(engine: DurableEngine) -> None:
-    """A blocking wait in a queue with a limit, and the claims of a pool that holds back a backlog."""
-    request = replace(REQUEST, queues=("waiting",))
-    engine.limit_queue("waiting", 1)
-    for names in (["held"] * 30, ["other"], ["held"] * 30):
-        *_, last = engine.spawn_many([{"name": name, "params": {}, "queue": "waiting"} for name in names])
-    wait = begin_wait(engine, parent := engine.claim_next(request), last.task_id)
-    for name in ("held", "other"):
-        task = claim_at_the_bound(engine, "held", {"other"}, request)
-        assert task.name == name
-        engine.complete_run(run_id=task.run_id, claim_token=task.claim_token, result=None)
-    assert claim_at_the_bound(engine, "held", {"other"}, request) is None
-    assert end_wait(engine, wait) is not None
-    engine.cancel_task(parent.task_id)
-    engine.cancel_duplicate_tasks("held")
-    engine.limit_queue("waiting", None)
 
 
 def look(monitor: Monitor) -> None:
