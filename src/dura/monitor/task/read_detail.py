@@ -318,8 +318,7 @@ def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
     rows = tx.rows(
         f"""
         SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at, w.asked_at, {RATE},
-               ({PARKED} AND w.unreached IS NULL)
-                   OR (+r.state = 'running' AND COALESCE(w.blocking_claim = r.claim_token, FALSE)) AS waiting,
+               ({PARKED} AND w.unreached IS NULL) AS waiting,
                CASE WHEN (w.timeout_at IS NULL OR w.timeout_at >= ?)
                     AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name)
                         THEN w.question END AS question, w.answer_form
