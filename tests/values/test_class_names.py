@@ -1,6 +1,7 @@
 """A payload is read with the help of the class names that its sender has stored."""
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -15,7 +16,8 @@ from pydantic import BaseModel
 from dura import Unfit
 from dura.values.codecs.builder import codec_of
 from dura.values.codecs.codec import as_new
-from dura.values.payloads import as_json, encode_payload, load_named
+from dura.values.payloads import as_json, encode_payload, load_named, without_list_marks
+from dura.values.stored_json import encode
 
 T = TypeVar("T")
 
@@ -165,3 +167,44 @@ def test_the_error_for_a_named_member_is_that_of_its_class_alone():
     with pytest.raises(Unfit) as in_union:
         load_named(codec_of(order | refund), {"lines": ["tea"]}, "Order")
     assert str(in_union.value) == str(alone.value)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+@pytest.mark.parametrize(
+    ("kind", "sent"),
+    [
+        *((list[int] | tuple[int, ...], each) for each in ([1, 2], (1, 2), [], ())),
+        (tuple[int, ...] | list[int], [1, 2]),
+        (list[int] | set[int], [1, 1]),
+        (list[int] | set[int], [1, 2]),
+        (list[int] | set[int], {1, 2}),
+        (list | tuple[int, ...], [1, 2]),
+        (Sequence[int] | set[int], [1, 2]),
+        (list[Add] | tuple[Add, ...], [ADD]),
+        (list[list[int] | tuple[int, ...]], [[1], (2,), []]),
+    ],
+)
+def test_a_list_stays_a_list_and_nothing_else_becomes_one(kind, sent, is_new):
+    assert repr(read(kind, sent, is_new=is_new)) == repr(sent)
+
+
+def test_a_list_that_fits_no_list_of_the_union_is_read_as_its_tuple():
+    assert read(list[date] | tuple[int, ...], [1, 2]) == (1, 2)
+
+
+@pytest.mark.parametrize(
+    ("sent", "as_in_dura_3"),
+    [
+        ([], None),
+        ([None, True, {"id": 1}], None),
+        ([1, 2], ["int"]),
+        ([[1], (2,)], [["int"]]),
+        ([[], [ADD], "a"], [None, ["Add"], "str"]),
+        ([{"changes": [ADD]}], [{"changes": ["Add"]}]),
+        (ADD, "Add"),
+    ],
+)
+def test_a_message_with_a_list_keeps_the_identity_that_unfinished_tasks_have_stored(sent, as_in_dura_3):
+    assert without_list_marks(encode_payload(sent, "it").classes) == (
+        as_in_dura_3 and encode(as_in_dura_3, "it")
+    )

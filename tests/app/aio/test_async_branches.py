@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from dura import AsyncContext, ClaimedTask, Dura, EventTimeout, Step, TaskFailed
+from dura import AsyncContext, ClaimedTask, Context, Dura, EventTimeout, Step, TaskFailed
 from dura.testing import Sandbox
 from dura.workers.aio.async_runs import AsyncRuns
 from support.processes.waiting import wait_until
@@ -345,7 +345,7 @@ def test_an_ordinary_task_may_run_async_code_that_spawns_and_waits(app: Dura) ->
         return 4
 
     @app.task
-    def job() -> int:
+    def job(ctx: Context) -> int:
         return asyncio.run(parent())
 
     async def parent() -> int:

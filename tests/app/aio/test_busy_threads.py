@@ -40,14 +40,10 @@ def test_an_async_task_starts_and_wakes(real, clock):
         return 7
 
     @real.task
-    async def plain() -> int:
-        return await (await child.aspawn()).aresult()
-
-    @real.task
     async def login(ctx: AsyncContext) -> int:
         await ctx.sleep("nap", 60)
         await ctx.wait_for_event("code")
-        return await (await plain.aspawn()).aresult()
+        return await (await child.aspawn()).aresult()
 
     with busy_pool(real):
         handle = login.spawn()

@@ -304,14 +304,12 @@ def test_a_schedule_waits_for_the_function_that_has_overrun(real, hang, clock):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_neither_the_queue_nor_a_wait_for_a_child_counts(sandbox, app, is_async):
-    child = app.task(name="child")(lambda: 7).options(delay="1d")
-
+def test_the_time_in_the_queue_does_not_count(sandbox, app, is_async):
     def ordinary() -> int:
-        return child.spawn().result()
+        return 7
 
     async def awaiting() -> int:
-        return await (await child.aspawn()).aresult()
+        return 7
 
     handle = (
         app.task(timeout="1h", attempts=1)(awaiting if is_async else ordinary).options(delay="1d").spawn()

@@ -1,11 +1,16 @@
 """An answer counts only for the question that was shown."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from dura import AsyncContext, Context, Question
+from dura.base.states import State
+from dura.store.operators.task_with_run import find_task
+from dura.store.waits.wake_runs import make_pending
 from dura.testing import UnsafeDeploy, check_deploy
+from support.stores.stores import rows
 
 
 def payout_of(app, bill, done, *, is_async):
@@ -130,3 +135,40 @@ def test_a_question_that_the_code_no_longer_reaches_is_closed_until_it_does(sand
     app.emit("booked")
     sandbox.drain()
     assert [each.step for each in app.engine.open_questions()] == ["approve"]
+
+
+@pytest.mark.parametrize("is_asleep", [True, False], ids=["asleep at it", "about to check it"])
+def test_each_dropped_answer_is_in_the_log_on_the_page_and_in_the_new_question(
+    sandbox, app, caplog, is_asleep
+):
+    details = {"amount": 49}
+
+    @app.task
+    def payout(ctx: Context) -> bool:
+        return ctx.ask("approve", "Pay?", details=details)
+
+    handle = payout.spawn()
+    sandbox.drain()
+    for drops, payee in enumerate(("ada", "bob"), 1):
+        if not is_asleep:
+            app.engine.database.write(partial(wake, task_id=handle.task_id))
+        app.answer(handle, True)
+        details[payee] = "a second payee"
+        sandbox.drain()
+        [question] = app.engine.open_questions()
+        assert (
+            question.question
+            == "Pay? (The last answer was dropped: the question has changed since it was shown)"
+        )
+        assert (
+            caplog.text.count("'approve' changed after it was answered, so that answer was dropped") == drops
+        )
+    assert rows(app.engine.db_path, "SELECT kind, step_name FROM dura_discrepancies") == [
+        ("asked_again", "approve")
+    ]
+    app.answer(handle, False)
+    assert handle.result() is False
+
+
+def wake(tx, task_id):
+    make_pending(tx, find_task(tx, task_id).run, State.SLEEPING, available_at=tx.now)

@@ -7,7 +7,6 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
 from dura.app.execution.execution import Execution
-from dura.app.replay.replay import Stop
 from dura.testing import Sandbox
 
 
@@ -75,25 +74,6 @@ def test_a_helper_that_has_outlived_its_run_spawns_ordinary_tasks(shop, kind):
         sandbox.drain()
         assert [each.result() for each in orders] == ["shipped"] * 2
     assert shop.mails == [7, 7]
-
-
-def test_a_helper_stays_fenced_while_its_function_without_a_context_is_parked(shop):
-    @shop.app.task
-    def child(ctx: Context) -> None:
-        ctx.wait_for_event("never")
-
-    @shop.app.task
-    def parked() -> None:
-        shop.start()
-        child.spawn().result()
-
-    with Sandbox() as sandbox:
-        parked.spawn()
-        sandbox.drain()
-        with pytest.raises(Stop):
-            shop.notify(1)
-        sandbox.drain()
-    assert shop.mails == []
 
 
 def test_a_spawn_is_not_lost_if_the_run_ends_during_the_call(shop, monkeypatch):

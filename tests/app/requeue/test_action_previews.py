@@ -20,6 +20,7 @@ from dura.monitor.dry_run_report import report_lines
 from dura.records.action_previews import Fate
 from dura.testing import check_deploy
 from support.scenarios.kinds import both_kinds, task_of
+from support.stores.stores import rows
 
 
 class Services:
@@ -574,3 +575,59 @@ def test_the_replacement_of_an_undone_task_counts_the_steps_of_its_children(app,
     handle = campaign.spawn()
     sandbox.drain()
     assert [each.repeated for each in plan_of(app, handle).respawned] == [("buy",)] * 3
+
+
+@pytest.mark.parametrize("how", ["map", "spawn"])
+def test_replaced_children_count_as_failures_nowhere(app, sandbox, world, dura, how):
+    @app.task(attempts=1)
+    def voucher(ctx: Context, customer: int) -> None:
+        ctx.step("buy", world.call, "buy")
+        ctx.step("mail", world.call, "mail")
+
+    @app.task
+    def campaign(ctx: Context) -> None:
+        ctx.step("list", list)
+        if how == "map":
+            ctx.map("vouchers", voucher, range(3))
+        else:
+            ctx.gather(*[voucher.spawn(each) for each in range(3)])
+
+    world.down.add("mail")
+    handle = campaign.spawn()
+    sandbox.drain()
+    [(old,), *_] = rows(app.engine.db_path, "SELECT task_id FROM tasks WHERE task_name = 'voucher'")
+    for is_repaired in (False, True):
+        assert len(plan_of(app, handle, from_step="list").respawned) == 3
+        if is_repaired:
+            world.down.clear()
+        assert dura("requeue", handle.task_id, "--from-step", "list", "--allow", "*", "--yes").code == 0
+        sandbox.drain()
+
+    assert (handle.status(), app.engine.check()) == ("completed", ())
+    assert "6 replaced" in dura("task", handle.task_id).out
+    assert dura("status", "--check").code == 0
+    assert (
+        old
+        not in dura("tasks", "--filter", "state:failed").out + dura("tasks", "--filter", "needs:repair").out
+    )
+    assert "dura rerun" in dura("requeue", old).err
+    assert "has replaced it" in dura("set-result", old, "mail", "--value", "null").err
+
+
+def test_a_child_with_undo_steps_left_is_not_replaced(app, sandbox, world, dura):
+    @app.task(attempts=1)
+    def voucher(ctx: Context, customer: int) -> None:
+        ctx.on_failure("refund", world.call, "refund")
+        raise GiveUp("no address")
+
+    @app.task
+    def campaign(ctx: Context) -> None:
+        ctx.map("vouchers", voucher, [1])
+
+    world.down.add("refund")
+    handle = campaign.spawn()
+    sandbox.advance(days=3)
+    [(old,)] = rows(app.engine.db_path, "SELECT task_id FROM tasks WHERE task_name = 'voucher'")
+    assert app.engine.get_task(old).state == "failed"
+    app.engine.requeue_task(handle.task_id, keep_checkpoints=False, allow=["*"])
+    assert rows(app.engine.db_path, "SELECT count(replaced_at) FROM tasks") == [(0,)]

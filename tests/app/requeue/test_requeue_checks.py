@@ -284,7 +284,7 @@ def test_one_filter_resumes_failed_and_waiting_tasks_and_an_empty_one_fails(app,
 
 
 @both_kinds
-@pytest.mark.parametrize("through", ["result", "map", "a plain task"])
+@pytest.mark.parametrize("through", ["result", "map", "a task without undo steps"])
 def test_one_fail_decides_for_a_child_and_its_parent(app, sandbox, world, stopped, kind, through):
     @task_of(app, kind)
     async def shipment(ctx: AsyncContext, number: int) -> None:
@@ -292,7 +292,7 @@ def test_one_fail_decides_for_a_child_and_its_parent(app, sandbox, world, stoppe
         await world.step(ctx, "ship")
 
     @app.task
-    def plain(number: int) -> None:
+    def plain(ctx: Context, number: int) -> None:
         shipment.spawn(number).result()
 
     @app.task

@@ -74,16 +74,6 @@ def test_the_log_counts_the_times_that_downtime_has_left_out(engine, path, clock
     assert (len(app.find(name="export")), left_out(caplog)) == (1, logged)
 
 
-def test_a_schedule_that_was_stored_without_missed_gets_the_latest_held_time(sandbox, app, export, done):
-    app.add_schedule("export", Every("1h"), export)
-    as_in_dura_3 = """UPDATE dura_schedules SET value = replace(value, '"once"', 'null')"""
-    app.engine.database.write(lambda tx: tx.execute(as_in_dura_3))
-    sandbox.advance(hours=4, minutes=30)
-    app.engine.resume_queue("exports")
-    sandbox.drain()
-    assert done == [10, 13]
-
-
 def test_a_task_without_a_context_gets_the_latest_held_time(sandbox, app, schedule, done):
     sweep = app.task(name="sweep", queue="exports")(lambda: done.append(sandbox.now.hour))
     sandbox.add(app)

@@ -101,6 +101,8 @@ def not_begun() -> None:
 
 tasks = (plain, step, between_steps, suspended, repeating, suspended_and_repeating)
 handles = [each.options(key=each.name).spawn() for each in tasks]
+if not is_begun_now:  # The upgrade has failed the two tasks that wait without a context.
+    assert {handles.pop(5).status(), handles.pop(3).status()} == {"failed"}
 handles.append(not_begun.options(key="not_begun", delay="1h").spawn())
 last = killed.options(key="killed").spawn()
 with app.workers(3, queues=["default"]):

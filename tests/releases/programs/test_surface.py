@@ -18,6 +18,14 @@ from releases.stores.world import FIXTURES
 from support.postgres.server import LocalServer
 
 GIVEN_UP = {
+    # These failures are the newest, and displace others from the first ten.
+    "Let each task without a `ctx` that waits for another task finish before you upgrade.": [
+        r"dura status STORE --check --json no longer: \.failures\[\]\.failure_reason\.(origin|step):str"
+    ],
+    "Stop reading `held_back` and `awaited_task`.": [
+        r"dura\.records:(Cause\.HELD_BACK|Lease\.awaited_task|Reason\.blocks) is gone",
+        r".* no longer: \.(leases|workers\[\]\.holding)\[\]\.awaited_task",
+    ],
     "Give a stopping worker ten minutes.": [r"dura:Dura\.run no longer: grace=10\.0"],
     "Say what each new step is.": [r"dura replay .* --allow audit .* no longer: exit 0"],
     "Adapt your own SQL.": [

@@ -48,6 +48,8 @@ KEPT = {
 }
 """The columns that an upgrade must leave as they are. If a migration moves some, compare them in their new place."""
 
+WAITING_JOBS = "SELECT task_id FROM tasks WHERE task_name LIKE '%waiting_without_a_context'"
+
 DUE_LATER = {
     *("sleeping", "retry_after", "polling", "deadline"),
     *("rate_of_a_step", "rate_of_a_task", "debouncing", "message_set_aside"),
@@ -77,8 +79,10 @@ def kept_rows(
     """These leave out the engine's own rows in `state`. No release has to keep the report of a guess."""
     conditions = {
         "state": "WHERE namespace NOT LIKE 'dura.%'",
-        # The upgrade finishes the cancellation of these families.
-        "runs": "WHERE task_id NOT IN (SELECT task_id FROM tasks WHERE params LIKE '%half_cancelled_family%')",
+        # The upgrade finishes the cancellation of one family, and fails the tasks that wait without a context.
+        "runs": f"WHERE task_id NOT IN ({WAITING_JOBS} OR params LIKE '%half_cancelled_family%')",
+        "tasks": f"WHERE task_id NOT IN ({WAITING_JOBS})",
+        "waits": f"WHERE task_id NOT IN ({WAITING_JOBS})",
         "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again', 'child_not_undone', 'may_have_happened')",
         # The marks of irreversible steps have moved to `dura_calls`.
         "checkpoints": "WHERE checkpoint_name NOT LIKE 'begins irreversible step: %'",

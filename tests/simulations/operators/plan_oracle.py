@@ -107,10 +107,12 @@ class _Task:
     """The failures after which the function has made another call, so that it may have handled them."""
     doubts: set[str] = field(default_factory=set)
     """The steps with `once` that it may ask about although they are not guarded."""
-    dropped: set[str] = field(default_factory=set)
-    """The ids of the children that its function has cancelled."""
-    dropped_earlier: set[str] = field(default_factory=set)
-    """Those of before a requeue that went back. If it has kept the record of that call, a replay cancels nothing."""
+    results_in_run: set[str] = field(default_factory=set)
+    """The steps whose results the function has got in its current run."""
+    dropped: dict[str, set[str]] = field(default_factory=dict)
+    """By the id of each child that its function has cancelled, the steps that came before that call."""
+    dropped_earlier: dict[str, set[str]] = field(default_factory=dict)
+    """Those whose records a requeue that went back may have kept, so that a replay cancels nothing."""
     handlers: dict[str, set[str]] = field(default_factory=dict)
     """By failure: the steps that have reacted to it, and that no plan has named yet."""
     reactions: set[str] = field(default_factory=set)
@@ -215,6 +217,7 @@ class _Court:
         task.open_calls.clear()
         task.last_calls.clear()
         task.seen_in_run.clear()
+        task.results_in_run.clear()
 
     def on_fails(self, task: _Task, entry: Entry) -> None:
         self.check(entry.value, "program", task, f"fails with an unexpected {entry.name}")
@@ -256,6 +259,7 @@ class _Court:
         task.seen_failures.discard(name)
         if name.startswith("step"):
             self.check(name in task.results, "missing", task, f"goes on without the effect of {name}")
+            task.results_in_run.add(name)
         else:
             ends = {child.state for (each, _), child in task.children.items() if each == name}
             self.check(ends == {"completed"}, "missing", task, f"goes on although {name} is {ends}")
@@ -291,7 +295,7 @@ class _Court:
     def on_drops(self, task: _Task, entry: Entry) -> None:
         task.followed |= task.seen_in_run
         if entry.name not in task.dropped and (child := self.tasks.get(entry.name)) is not None:
-            task.dropped.add(child.id)
+            task.dropped[child.id] = set(task.results_in_run)
             was_dropped = child.is_dropped
             self.drop(child)
             if child.id in task.dropped_earlier:
@@ -477,6 +481,8 @@ class _Court:
             task.old_failures = known if is_advice or not is_warned else set()
             task.retried = set(plan.retried) - task.results
             self.resume(task, plan, goes_back=goes_back)
+            if is_scratch:
+                task.dropped_earlier.clear()
 
     def check_warnings(self, task: _Task, plan: TaskPlan, *, goes_back: bool) -> None:
         """Check that a harmless requeue asks nothing, and warns of nothing."""
@@ -487,10 +493,13 @@ class _Court:
             self.check(not plan.repeated, "asks", task, f"is to repeat {plan.repeated}")
         # A cancelled task does not record whether a later step has reacted to a failure, or has only run beside it.
         # Its failure is retried after a step back, or if the same step has made it fail before.
-        is_unknown = task.state == "cancelled" and (
-            task.failures if goes_back else task.failures & task.fatal
+        failure = plan.passed_failure
+        is_unknown = (
+            task.state == "cancelled" and failure in task.failures and (goes_back or failure in task.fatal)
         )
-        may_have_handled = task.followed or is_unknown
+        # A plan names the wait for a child by its step, and the task's log by the child.
+        is_followed = failure in task.followed if _STEP.fullmatch(failure or "") else task.followed
+        may_have_handled = is_followed or is_unknown
         self.check(
             may_have_handled or task.reactions.issuperset(plan.handlers),
             "asks",
@@ -511,7 +520,11 @@ class _Court:
         if goes_back:
             task.sleep_ends.clear()
             task.slept.difference_update(plan.repeated)
-            task.dropped_earlier |= task.dropped
+            task.dropped_earlier = {
+                child: steps
+                for child, steps in (task.dropped | task.dropped_earlier).items()
+                if steps.isdisjoint(plan.repeated)
+            }
             task.dropped.clear()
         if plan.due_at is None:
             self.check(task.due <= self.now, "early", task, f"is to resume before {task.due:g}")

@@ -13,7 +13,7 @@ from typing import Any
 
 from dura.app.calls import send_message
 from dura.app.calls.once_only_writes import write_once, writing_run
-from dura.app.client.wait_for_result import read_end
+from dura.app.client.wait_for_result import read_end, result_now
 from dura.app.definitions.hooks import AroundSpawn
 from dura.app.definitions.task_definition import Application, Definition, Reference, Spawner
 from dura.app.execution import spawn_calls
@@ -204,36 +204,23 @@ def _child[H: Reference](kind: type[H], run: Execution, task: Spawner, requested
 # --- results --------------------------------------------------------------------------------------------------
 
 
-def waiting_run(definition: Definition, seconds: float | None) -> Execution | None:
+def waiting_run(definition: Definition) -> Execution | None:
     """Return the run of the calling code, if it must wait for such a task as a call that the store records.
 
     That holds for a task of the same application and, between steps, for any task in the same store.
-
-    Raises:
-        Stop: The run has no context, and has failed because it would wait.
     """
-    if (run := run_in_context()) is None:
-        return None
-    is_own = definition.app is run.definition.app
-    if not (is_own or (run.executing() is None and definition.is_in(run.engine))):
-        return None
-    # A task that has lost its context in a deploy is still replayed for its undo steps.
-    if run.definition.takes_context or run.replay.ending is not None:
+    run = run_in_context()
+    if run is None or (not run.definition.takes_context and os.getpid() != run.pid):
+        return None  # A forked process cannot fail the run.
+    if definition.app is run.definition.app or (run.executing() is None and definition.is_in(run.engine)):
         return run
-    if seconds == 0 or os.getpid() != run.pid:
-        return None  # The call only reads, or is made in a forked process, which cannot end the run.
-    raise run.fail_for_good(
-        InvalidRunState(
-            f"task {run.definition.name} has no `ctx`, so it cannot wait for the result of {definition.name}: "
-            "after any interruption, it would start from the top and repeat its work. Add a `ctx` parameter, "
-            "move every effect into a `ctx.step`, and keep `spawn` and `result` between the steps. To read the "
-            "result of a task that has already ended, pass `timeout=0`."
-        )
-    )
+    return None
 
 
 def result(run: Execution, handle: Reference, seconds: float | None) -> Any:
     """Implement `Handle.result`."""
+    if _only_reads(run, handle, seconds):
+        return result_now(handle)
     if run.loop is not None:
         raise InvalidRunState("in an async task, wait with `await handle.aresult()`")
     name, target = awaited(run, handle)
@@ -243,6 +230,8 @@ def result(run: Execution, handle: Reference, seconds: float | None) -> Any:
 
 async def aresult(run: Execution, handle: Reference, seconds: float | None) -> Any:
     """Implement `Handle.aresult`."""
+    if _only_reads(run, handle, seconds):
+        return await run_off_loop.awaited(result_now, handle)
     if run.loop is None:  # The task is not async, but runs its own event loop.
         return result(run, handle, seconds)
     name, target = awaited(run, handle)
@@ -285,6 +274,25 @@ def read_in(
         decoded(run, stored.value, name)  # This ends the run if the stored JSON is damaged.
         raise
     return value
+
+
+def _only_reads(run: Execution, handle: Reference, seconds: float | None) -> bool:
+    """Whether a task without a context reads a result without waiting. If it would wait, fail it and raise `Stop`.
+
+    A task that has lost its context in a deploy is still replayed for its undo steps.
+    """
+    if run.definition.takes_context or run.replay.ending is not None:
+        return False
+    if seconds == 0:
+        return True
+    raise run.fail_for_good(
+        InvalidRunState(
+            f"task {run.definition.name} has no `ctx`, so it cannot wait for the result of {handle._definition.name}: "
+            "after any interruption, it would start from the top and repeat its work. Add a `ctx` parameter, "
+            "move every effect into a `ctx.step`, and keep `spawn` and `result` between the steps. To read the "
+            "result of a task that has already ended, pass `timeout=0`."
+        )
+    )
 
 
 # --- cancellations and messages -------------------------------------------------------------------------------

@@ -89,6 +89,13 @@ async def aresult(handle: Reference, seconds: float | None) -> Any:
     return await aresult(handle, seconds) if outcome is _REQUEUED else outcome
 
 
+def result_now(handle: Reference) -> Any:
+    """Return the result of a task that has ended, or raise `EventTimeout`. A sandbox runs no task for this."""
+    if (outcome := _outcome(handle)) is _REQUEUED:
+        raise _late(handle, 0)
+    return outcome
+
+
 def read_end(
     handle: Reference, end: Stored | None, seconds: float | None, missing: Callable[[], Missing] | None = None
 ) -> Any:

@@ -296,7 +296,7 @@ def test_only_what_is_committed_is_spawned_and_only_once(real, path, transaction
     assert real.engine.check() == ()
 
 
-@pytest.mark.parametrize("kind", ["ordinary", "async", "without a context", "async without a context"])
+@pytest.mark.parametrize("kind", ["ordinary", "async"])
 def test_a_spawn_that_is_matched_by_position_gets_its_own_result(app, kind):
     """Such a spawn is matched only when its handle is used, and the wait is named after the match."""
     tokens, errors = count(), [ConnectionError()]
@@ -321,12 +321,7 @@ def test_a_spawn_that_is_matched_by_position_gets_its_own_result(app, kind):
     async def concurrent(ctx: AsyncContext) -> list[int]:
         return await awaiting()
 
-    functions = {
-        "ordinary": ordinary,
-        "async": concurrent,
-        "without a context": plain,
-        "async without a context": awaiting,
-    }
+    functions = {"ordinary": ordinary, "async": concurrent}
     parent = app.task(functions[kind], name="parent", retry=RetryStrategy(kind="none"))
     with app.workers(2):
         assert parent.spawn().result(60) == [2, 4, 6]

@@ -226,7 +226,7 @@ def test_a_cancelled_child_raises_at_once(app: Dura, sandbox: Sandbox, child: An
     handles = []
 
     @app.task
-    async def parent() -> None:
+    async def parent(ctx: AsyncContext) -> None:
         handles[:] = [await child(each) for each in (1, 2, 3)]
         with suppress(TaskFailed):
             await asyncio.gather(*(each.aresult() for each in handles))
@@ -318,7 +318,7 @@ def test_a_parent_that_has_the_place_of_a_gathered_child_gives_up(
         pass
 
     @app.task(limit=Limit("one", 1))
-    async def parent() -> None:
+    async def parent(ctx: AsyncContext) -> None:
         handles = [await child(1), await child(2), await blocked.aspawn()]
         await asyncio.gather(*(each.aresult() for each in handles))
 
@@ -337,7 +337,7 @@ def test_children_that_end_at_the_same_time_wake_their_parents(path: Address) ->
         return number
 
     @app.task
-    async def parent() -> list[int]:
+    async def parent(ctx: AsyncContext) -> list[int]:
         handles = [await child.aspawn(number) for number in range(8)]
         return await asyncio.gather(*(each.aresult() for each in handles))
 

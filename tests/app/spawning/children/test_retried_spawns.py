@@ -179,54 +179,6 @@ def test_a_debounced_spawn_in_a_transaction_counts_in_a_retry_but_not_in_a_repla
     assert done == ["retried", "retried", "replayed"]
 
 
-@each_fault
-def test_with_repeat_spawns_a_retry_can_wait_for_a_child_from_a_transaction(
-    sandbox, app, done, credit, fault
-):
-    strike = once(fault, app)
-
-    @app.task(repeat_spawns=True)
-    def pay_out() -> str:
-        with app.transaction() as tx:
-            child = tx.spawn(credit.options(delay=60), "ada", "paid")
-        strike()
-        return child.result()
-
-    handle = pay_out.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.result(), done) == ("paid", ["ada", "ada"])
-
-
-@each_fault
-@pytest.mark.parametrize("repeats", [False, True])
-def test_a_task_whose_values_always_differ_can_wait_in_its_retry(sandbox, app, credit, fault, repeats):
-    strike, folders = once(fault, app), (f"folder {number}" for number in count())
-
-    @app.task(repeat_spawns=repeats)
-    def convert() -> list[str]:
-        folder = next(folders)
-        handles = [credit.spawn(name, folder) for name in ("ada", "bob")]
-        strike()
-        return [each.result() for each in handles]
-
-    handle = convert.spawn()
-    sandbox.advance(hours=1)
-    assert handle.result() == ["folder 1", "folder 1"]
-
-
-def test_a_task_that_waits_for_each_row_gets_through_all_rows(sandbox, app, credit):
-    prices = {}
-
-    @app.task
-    def reprice() -> None:
-        for item in [each for each in "abcde" if each not in prices]:
-            prices[item] = credit.options(delay=1).spawn("shop", item).result()
-
-    handle = reprice.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), prices) == ("completed", dict(zip("abcde", "abcde", strict=True)))
-
-
 @pytest.mark.parametrize("details", [["a", "b", "c"], [letter * 32 for letter in "abc"]], ids=["text", "ids"])
 def test_a_new_call_is_stored_before_spawn_returns(sandbox, app, credit, details):
     strike, left, stored = once(fail, app), list(details), []

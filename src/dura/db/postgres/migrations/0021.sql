@@ -6,13 +6,14 @@ SELECT t.task_id, t.last_attempt_run AS run_id, t.queue, t.task_name, t.state, t
        CASE WHEN t.has_place = 1 THEN t.limit_key END AS held_key, to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"+00:00"') AS failed_at,
        'this task has no `ctx`, and had begun to wait for another task before the upgrade to dura 4.0, which does not allow that. '
        || 'Its children continue. A requeue would start it from the top, and spawn them again.' AS message
-FROM tasks t WHERE t.terminal_at IS NULL AND t.undoes = 0 AND t.ending IS NULL AND (
+FROM tasks t WHERE t.terminal_at IS NULL AND t.undoes = 0 AND t.ending IS NULL AND t.first_started_at IS NOT NULL AND (
     EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.kind = 'task')
-    OR EXISTS (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND (c.awaited = 1 OR c.kind IN ('result', 'failed_result'))));
+    OR EXISTS (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND (
+        c.awaited = 1 OR (c.kind IN ('result', 'failed_result') AND t.copied_from IS NULL))));
 
 UPDATE tasks SET state = 'failed', terminal_at = j.failed_at, has_place = NULL FROM dura_waiting_jobs j WHERE tasks.task_id = j.task_id;
 UPDATE runs SET state = 'failed', failed_at = j.failed_at, claim_expires_at = NULL, sleep_cause = NULL, wake_event = NULL,
-    failure_reason = '{"type":"InvalidRunState","message":"' || j.message || '","final":true}',
+    failure_reason = '{"type":"InvalidRunState","class":"dura.errors.InvalidRunState","message":"' || j.message || '","final":true}',
     error_type = 'InvalidRunState', uses_attempt = 1, is_final = 1, gave_up = 0
 FROM dura_waiting_jobs j WHERE runs.run_id = j.run_id;
 DELETE FROM waits WHERE task_id IN (SELECT task_id FROM dura_waiting_jobs);
