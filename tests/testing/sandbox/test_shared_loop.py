@@ -115,7 +115,7 @@ async def test_after_a_plain_call_the_sandbox_stays_on_its_own_loop(app, job, lo
 
 async def test_task_awaits_another(app, job, loops):
     @app.task(attempts=1)
-    async def parent() -> str:
+    async def parent(ctx: AsyncContext) -> str:
         return await (await job.aspawn()).aresult()
 
     async with shared(app):
@@ -246,18 +246,3 @@ def test_check_replay_follows_the_task_to_that_loop(app, job, loops, read, findi
         with pytest.raises(ReplayDiverged, match=finding):
             sandbox.check_replay(unsteady)
     assert set(loops) == {loop}
-
-
-def test_a_task_without_a_context_waits_on_the_shared_loop_for_its_child(app, job, loops):
-    @app.task(attempts=1)
-    async def parent() -> str:
-        await loops.note()
-        return await (await job.aspawn()).aresult()
-
-    async def test():
-        async with app.aworkers():
-            assert await (await parent.aspawn()).aresult() == "done"
-        assert loops == [asyncio.get_running_loop()] * 2
-
-    with Sandbox(share_loop=True):
-        asyncio.run(test())
