@@ -396,8 +396,9 @@ class Run:
         """Whether a call that has never succeeded has returned. Such a replay takes a path that the task never took."""
         own = [each for each in self._world.ledger if each.job == self._task_id]
         this_run = takewhile(lambda each: each.kind != "run", reversed(own))
-        returned = {each.name for each in this_run if each.kind == "sees"}
-        done = {each.name for each in own if each.kind == "effect" or each.value == "done"}
+        returned = {each.name for each in this_run if each.kind in ("sees", "gets")}
+        # An event is emitted only once its wait has timed out.
+        done = {each.name for each in own if each.kind in ("effect", "times out") or each.value == "done"}
         children = (each for each in self._world.ledger if each.kind == "born")
         done |= {each.name for each in children if self._world.states[each.job] == "completed"}
         requests = (each.value.request for each in own if each.kind == "action")

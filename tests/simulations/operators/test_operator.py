@@ -77,6 +77,13 @@ def without(kind: str, prefix: str = "") -> Callable[[Entry], Entry | None]:
     return lambda entry: None if entry.kind == kind and entry.name.startswith(prefix) else entry
 
 
+def with_once(entry: Entry) -> Entry | None:
+    """Say that every step has `once`, and that nobody was asked before a step ran again."""
+    if entry.kind == "effect":
+        return entry._replace(value=entry.value | {"once": True})
+    return None if entry.kind == "answer" else entry
+
+
 def with_sleeps(factor: float) -> Callable[[Entry], Entry]:
     return lambda entry: entry._replace(value=entry.value * factor) if entry.kind == "sleeps" else entry
 
@@ -94,7 +101,7 @@ def test_the_judge_finds_wrong_plans_and_wrong_effects() -> None:
         "a task resumes unannounced": ("fate", with_fate(Fate.RESUMES, Fate.STAYS_ENDED)),
         "a child is spared": ("family", with_fate(Fate.UNDOES, Fate.GOES_ON)),
         "a dropped child returns": ("family", with_fate(Fate.STAYS_ENDED, Fate.RESUMES)),
-        "a step with once is repeated unasked": ("once", without("answer")),
+        "a step with once is repeated unasked": ("once", with_once),
         "a step is passed over": ("missing", without("effect", "step")),
         "an undo step is left out": ("missing", without("effect", "undo")),
         "a sleep is cut short": ("early", with_sleeps(2)),
