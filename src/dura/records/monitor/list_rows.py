@@ -51,7 +51,7 @@ class QueueLimit:
     queue: str
     concurrency: int
     running: int
-    """How many slots are in use. A task without a context lends its slot while it waits for another task."""
+    """How many slots are in use."""
 
     @property
     def reached(self) -> bool:
