@@ -58,11 +58,9 @@ VIEWS: Final = (
     *(Scene(view.name, view.key, wide=True) for view in VIEW_SPECS if view.name != "schedules"),
     Scene("failures-by-step", "6 colon g r o u p enter"),
     Scene("detail", "5", _FAILED, "enter", wide=True),
-    Scene("timeline", "t", wide=True),
-    Scene("timeline-latest", "t"),
-    Scene("detail-waiting", "t escape", _WAITING, "enter"),
-    Scene("timeline-waiting", "t"),
-    Scene("detail-running", "3", "import_catalog", "enter t t", wide=True),
+    Scene("detail-log", "l"),
+    Scene("detail-waiting", "escape escape", _WAITING, "enter"),
+    Scene("detail-running", "3", "import_catalog", "enter", wide=True),
     Scene("filtered", "5 slash n a m e : i m * enter"),
     Scene("marked", "escape space space"),
     Scene("all-marked", "4 asterisk"),
@@ -76,14 +74,14 @@ DIALOGS: Final = (
     Scene("sort", "escape 5 s"),
     Scene("saved", "escape f"),
     Scene("requeue", "escape", _FAILED, "R"),
-    Scene("reading", "escape enter", "attempt 2 ValueError", "enter"),
+    Scene("reading", "escape enter enter"),
     Scene("filter", "escape escape slash n a m e :"),
     Scene("filter-refused", "x space s t a t e : y enter"),
     Scene("help", "escape 3 question_mark"),
     Scene("extend", "escape", "import_catalog", "x"),
     Scene("cancel", "escape c"),
     Scene("sorted", "escape s 2"),
-    Scene("wake", "4", "retrying", "w"),
+    Scene("wake", "4", "retries", "w"),
     Scene("many-woken", "escape asterisk w"),
     Scene("answer", "escape u 4", "ord_18", "e"),
     Scene("answer-asked", '" a d a " ctrl+s'),
@@ -93,11 +91,11 @@ DIALOGS: Final = (
 )
 QUESTIONS: Final = (
     Scene("questions", "4"),
-    Scene("question", "", "Refund", "enter"),
-    Scene("question-answered", "down down enter"),
-    Scene("question-form", "escape escape", "hotel", "enter"),
+    Scene("question", "", "Refund", "i"),
+    Scene("question-answered", "down down"),
+    Scene("question-form", "escape", "hotel", "i"),
     Scene("question-refused", "tab x"),
-    Scene("detail-question", "escape t"),
+    Scene("detail-question", "escape enter"),
 )
 SCHEDULES: Final = (Scene("schedules", "h"), Scene("run-now", "N"))
 STEPS: Final = (
@@ -111,7 +109,7 @@ POOLS: Final = (
     Scene("start-task", "escape o"),
     Scene("start-task-form", "p r i enter"),
 )
-CHATS: Final = (Scene("conversation", "5", "chat", "enter t t t"), Scene("send", "m H i"))
+CHATS: Final = (Scene("conversation", "5", "chat", "enter"), Scene("send", "m H i"))
 HISTORY: Final = (
     Scene("history", "", history="send_receipt", wide=True),
     Scene("history-week", "t t b b", wide=True),
@@ -120,7 +118,6 @@ HISTORY: Final = (
 RETRIES: Final = (
     Scene("detail-retries", "5", "book_journey", "enter", wide=True),
     Scene("set-result", "H 7"),
-    Scene("timeline-retries", "escape t t", wide=True),
 )
 UNDO: Final = (Scene("undo-question", "5", "pay_order", "i"),)
 LONG_NAMES: Final = (
