@@ -299,7 +299,8 @@ async def test_a_click_on_a_header_sorts_by_it(path: Address, shop: Shop, clock:
         assert names(pilot) == sorted(own)
         await pilot.click("#sleeping LiveTable", offset=(at, 0))
         await says(pilot, "sort -name")
-        assert names(pilot) == sorted(own, reverse=True)
+        # The task that waits for an event stays in its group.
+        assert names(pilot) == [own[0], *sorted(own[1:], reverse=True)]
         await pilot.click("#sleeping LiveTable", offset=(at, 0))
         await gone(pilot, "sort -name")
         assert names(pilot) == own

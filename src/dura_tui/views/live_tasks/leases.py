@@ -102,7 +102,8 @@ class LeasesView(ListView[Line]):
     def show_rows(self, context: CellContext) -> int:
         leases, width = self.in_order(context.snapshot.leases), self.size.width
         processes = [each for each in _processes(context.snapshot, leases) if self._is_listed(each)]
-        self._label_cells = max(self._label_cells, 0, *(cell_len(plain(task_cell(each))) for each in leases))
+        labels = (cell_len(plain(task_cell(each))) for each in leases[: self.app.size.height])
+        self._label_cells = max(self._label_cells, 0, *labels)
         room = width - self._label_cells - _CELLS_BESIDE_BARS
         table = running_table(15 if room >= 50 else 10 if room >= 20 else 4)
         names = frozenset(printable(each.name) for each in processes)
