@@ -1,7 +1,7 @@
 """Rewrites advice for the screen, where a key does the job of the `dura` command that the advice names.
 
-The commands, the JSON and the screens share one advice. It keeps a command for which the screen has no key, as
-in read-only mode.
+The commands, the JSON and the screens share one advice. It keeps a command for which the screen has no key,
+as in read-only mode.
 """
 
 import re
@@ -26,8 +26,8 @@ _PLACES: Final = {"pause": " in Queues", "resume": " in Queues"} | dict.fromkeys
 def with_keys(advice: str, app: RunningApp, offered: Container[str], style: str = "") -> Cell:
     """Return the advice with keys in place of commands, as in `or press X if another worker is free`.
 
-    `offered` has the names of the actions that apply to the row under the cursor. The key of any other action is
-    followed by the place where it works. `style` is that of the words around the keys.
+    `offered` has the names of the actions that apply to the row under the cursor. The key of any other
+    action is followed by the place where it works. `style` is that of the words around the keys.
     """
     pieces, done = list[tuple[str, str]](), 0
     if app.operator.why_read_only is None:

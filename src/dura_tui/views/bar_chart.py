@@ -1,6 +1,7 @@
 """Charts of completed tasks and failed attempts: a large one with a time axis, and one of a single line.
 
-Failures are red in both. Without colours, they point downwards in the large chart, and are `x` in the small one.
+Failures are red in both. Without colours, they point downwards in the large chart, and are `x` in the
+small one.
 """
 
 from collections.abc import Sequence
@@ -58,7 +59,7 @@ class Chart(Widget):
         self._drawn: list[Cell] = []
 
     def put(self, title: Cell, throughput: Throughput, usual: float | None = None) -> None:
-        """Show a throughput with its totals. `usual` is how many tasks usually complete in that time, if known."""
+        """Show a throughput with its totals. `usual` is how many tasks usually complete in that time."""
         self._shown = title, throughput, usual
         self.on_resize()
 
@@ -84,7 +85,7 @@ def has_bars(throughput: Throughput) -> bool:
 def queue_rows(
     queues: Sequence[QueueRow], table: LiveTable[QueueRow], context: CellContext
 ) -> list[Row[QueueRow]]:
-    """Return the rows for a table of queues. Its columns `LAST_HOUR` and `BACKLOG` are drawn to their widths."""
+    """Return the rows for a table of queues. `LAST_HOUR` and `BACKLOG` are drawn to their widths."""
     hours = {each.queue: each for each in context.snapshot.queue_history}
 
     def drawn(queue: QueueRow, column: Column, width: int) -> Cell:
@@ -145,7 +146,7 @@ def sparkline(
 
 
 def _totals(throughput: Throughput, usual: float | None) -> Cell:
-    """Return the legend with the totals, such as `↑ 3,043 completed   ↓ 226 failed attempts   peak 69/min`."""
+    """Return the legend, such as `↑ 3,043 completed   ↓ 226 failed attempts   peak 69/min`."""
     done, failed = (sum(filter(None, each)) for each in (throughput.completed, throughput.failed))
     is_partial = None in throughput.completed[:1] or None in throughput.failed[:1]
     return (

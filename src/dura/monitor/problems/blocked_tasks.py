@@ -626,7 +626,7 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
 
 
 def _why_unfit(end: Reason, snapshot: Snapshot) -> tuple[str, str]:
-    """Return a row's reason and detail for blocked tasks. They leave out the cures, which must never be cut."""
+    """Return a row's reason and detail for blocked tasks. They omit the cures, which must not be cut."""
     change = next((each.code_change for each in snapshot.deferred if each.name == end.name), None)
     if change is None:
         return "blocked: the code does not fit", explain.cannot_run(end).partition(". ")[0]
