@@ -40,6 +40,16 @@ def many(engine: DurableEngine) -> list[str]:
     ]
 
 
+@pytest.fixture
+def unalike(engine: DurableEngine) -> list[str]:
+    """The same, but each name has a number, so that Sleeping folds no rows."""
+    names = ["sync", "sync", *["remind"] * 4]
+    return [
+        engine.spawn_task(name=f"{name}{n}", params=None, available_after=timedelta(seconds=60 + n)).task_id
+        for n, name in enumerate(names)
+    ]
+
+
 def states(path: Address) -> dict[str, str]:
     return dict(rows(path, "SELECT task_id, state FROM tasks"))
 
@@ -60,29 +70,29 @@ async def confirm(pilot: Screen, number: str) -> None:
 
 
 async def test_marked_rows_are_acted_upon_and_no_others(
-    path: Address, many: list[str], clock: ManualClock
+    path: Address, unalike: list[str], clock: ManualClock
 ) -> None:
-    runs = run_ids(path, many)
+    runs = run_ids(path, unalike)
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", runs[0])
         await pilot.press("space", "j", "space")
         await says(pilot, "* 2 marked", "u unmark")
         assert stars(pilot) == 2
         await pilot.press("c")
-        await says(pilot, "2 marked runs", "Type 2 to continue", "sync", "remind")
+        await says(pilot, "2 marked waits", "Type 2 to continue", "sync", "remind")
         await pilot.press("ctrl+o")
         await until(pilot, lambda: sum(run in pilot.app.clipboard for run in runs) == 2)
         await confirm(pilot, "2")
         await gone(pilot, "* 2 marked")
         await says(pilot, "✓ Cancelled 2 tasks.")
-    assert [task for task, state in states(path).items() if state == "cancelled"] == [many[0], many[2]]
+    assert [task for task, state in states(path).items() if state == "cancelled"] == [unalike[0], unalike[2]]
     assert {entry["action"] for entry in audit(path)} == {"cancel"}
 
 
 async def test_a_range_is_marked_from_the_last_mark_and_taken_away_again(
-    path: Address, many: list[str], clock: ManualClock
+    path: Address, unalike: list[str], clock: ManualClock
 ) -> None:
-    runs = run_ids(path, many)
+    runs = run_ids(path, unalike)
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", runs[1])
         await pilot.press("space", "j", "j", "V")
@@ -101,39 +111,39 @@ async def test_a_range_is_marked_from_the_last_mark_and_taken_away_again(
 
 
 async def test_marked_rows_that_moved_on_are_left_out_and_told_and_the_number_is_of_the_rest(
-    path: Address, many: list[str], engine: DurableEngine, clock: ManualClock
+    path: Address, unalike: list[str], engine: DurableEngine, clock: ManualClock
 ) -> None:
-    runs = run_ids(path, many)
+    runs = run_ids(path, unalike)
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", runs[0])
         await pilot.press("space", "space", "space")
         await says(pilot, "* 3 marked")
-        engine.wake_task(many[0])
-        engine.cancel_task(many[1])
-        engine.requeue_task(many[1])
+        engine.wake_task(unalike[0])
+        engine.cancel_task(unalike[1])
+        engine.requeue_task(unalike[1])
         await says(pilot, "* 3 marked, 2 of them not listed here")
         await pilot.press("w")
         await says(pilot, " 1 task", "left out (changed meanwhile)", "1 ready")
         await confirm(pilot, "")
-    assert {task for task, state in states(path).items() if state == "sleeping"} == {many[1], *many[3:]}
-    assert [entry["target"] for entry in audit(path)] == [many[2]]
+    assert {task for task, state in states(path).items() if state == "sleeping"} == {unalike[1], *unalike[3:]}
+    assert [entry["target"] for entry in audit(path)] == [unalike[2]]
 
 
 async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_present_state(
-    path: Address, many: list[str], engine: DurableEngine, clock: ManualClock
+    path: Address, unalike: list[str], engine: DurableEngine, clock: ManualClock
 ) -> None:
-    runs = run_ids(path, many)
+    runs = run_ids(path, unalike)
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", runs[0])
         await pilot.press("space", "space", "w")
         await says(pilot, "Type 2 to continue")
-        engine.cancel_task(many[0])
+        engine.cancel_task(unalike[0])
         await pilot.press(*"99", "enter")
         await says(pilot, "✗ You typed 99; type 2 to continue.")
         await pilot.press("backspace")
         await gone(pilot, "You typed")
         await pilot.press("backspace", "2", "enter", "enter")
-        assert states(path)[many[1]] == "sleeping", "Enter does not confirm, also after the number"
+        assert states(path)[unalike[1]] == "sleeping", "Enter does not confirm, also after the number"
         await pilot.press("y")
         await says(
             pilot,
@@ -143,7 +153,7 @@ async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_presen
             "sync ",
         )
         await pilot.press("escape")
-    assert states(path)[many[1]] == "pending"
+    assert states(path)[unalike[1]] == "pending"
 
 
 async def test_all_that_match_are_all_pages_of_the_filter_and_no_more(
@@ -190,7 +200,7 @@ async def test_all_that_match_are_found_also_if_the_list_has_no_time_to_read_the
 async def test_the_dialog_for_one_task_of_a_filtered_list_offers_all_that_match(
     path: Address, many: list[str], clock: ManualClock
 ) -> None:
-    async with running(path, clock) as pilot:
+    async with running(path, clock, size=(160, 24)) as pilot:
         await go_to(pilot, "5", many[-1])
         assert "* mark all" in text(pilot)
         await pilot.press("c")
@@ -335,14 +345,14 @@ async def test_waiting_runs_are_answered_together(
 
 
 async def test_marks_are_offered_where_something_can_be_done_and_nowhere_else(
-    path: Address, many: list[str], clock: ManualClock
+    path: Address, unalike: list[str], clock: ManualClock
 ) -> None:
     async with running(path, clock, read_only=True) as pilot:
         for number in "19a":
             await pilot.press(number, "space", "asterisk", "V")
             await pilot.pause()
             assert " marked" not in text(pilot)
-        await go_to(pilot, "4", run_ids(path, many)[0])
+        await go_to(pilot, "4", run_ids(path, unalike)[0])
         await pilot.press("space", "w")
         await says(pilot, "✗ wake is refused: read-only")
         await tick(pilot, clock, 13)
@@ -374,34 +384,34 @@ async def test_groups_of_failures_are_requeued_together(
 
 
 @pytest.mark.parametrize("view", ["4", "5"])
-async def test_a_row_that_is_taken_out_of_all_is_spared(path, many, engine, clock, view):
-    runs = run_ids(path, many)
+async def test_a_row_that_is_taken_out_of_all_is_spared(path, unalike, engine, clock, view):
+    runs = run_ids(path, unalike)
     async with running(path, clock) as pilot:
-        await go_to(pilot, view, runs[2] if view == "4" else many[2])
+        await go_to(pilot, view, runs[2] if view == "4" else unalike[2])
         await pilot.press("asterisk", "space")
         await says(pilot, ", except 1 ")
         assert stars(pilot) == 5
         if view == "5":
-            engine.cancel_task(many[2])
-            engine.requeue_task(many[2])
+            engine.cancel_task(unalike[2])
+            engine.requeue_task(unalike[2])
         await pilot.press("c")
         await says(pilot, "Type 5 to continue")
         await pilot.press("ctrl+o")
         await until(pilot, lambda: sum(run in pilot.app.clipboard for run in runs) == 5)
-        assert run_ids(path, many)[2] not in pilot.app.clipboard
+        assert run_ids(path, unalike)[2] not in pilot.app.clipboard
         await confirm(pilot, "5")
-    assert [task for task, state in states(path).items() if state != "cancelled"] == [many[2]]
+    assert [task for task, state in states(path).items() if state != "cancelled"] == [unalike[2]]
 
 
-async def test_a_range_adds_to_all_that_match_and_space_marks_a_row_again(path, many, clock):
+async def test_a_range_adds_to_all_that_match_and_space_marks_a_row_again(path, unalike, clock):
     async with running(path, clock) as pilot:
-        await go_to(pilot, "4", run_ids(path, many)[0])
+        await go_to(pilot, "4", run_ids(path, unalike)[0])
         await pilot.press("asterisk", "V", "space", "space")
-        await says(pilot, "* all sleeping runs, except 2 rows")
+        await says(pilot, "* all waits, except 2 rows")
         await pilot.press("k", "k", "V")
-        await says(pilot, "* all sleeping runs, except 1 row")
+        await says(pilot, "* all waits, except 1 row")
         await pilot.press("j", "space")
-        await says(pilot, "* all sleeping runs: 6")
+        await says(pilot, "* all waits: 6")
 
 
 async def test_a_key_that_is_taken_out_of_all_is_not_deleted(path, engine, clock):
