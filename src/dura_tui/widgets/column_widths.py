@@ -44,10 +44,11 @@ class ColumnNeeds:
         before, self._needs = self._needs, {}
         for index, column in enumerate(self._columns):
             lengths = (cell_len(plain(row[index])) for row in changed.values())
-            self._longest[index] = max(self._longest[index], len(titles[index]), *lengths)
+            self._longest[index] = max((self._longest[index], *lengths))
             if self._is_pointless(index):
                 continue
-            need = column.reserved if _is_drawn(column) else self._longest[index]
+            # A title may count the hidden rows while the table has no height yet, so only the present one counts.
+            need = column.reserved if _is_drawn(column) else max(self._longest[index], len(titles[index]))
             self._needs[index] = max(need, 1)
         return self._needs != before
 

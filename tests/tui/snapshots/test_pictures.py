@@ -121,7 +121,7 @@ RETRIES: Final = (
 )
 UNDO: Final = (Scene("undo-question", "5", "pay_order", "i"),)
 LONG_NAMES: Final = (
-    *(Scene(f"long-{view.name}", view.key, wide=True) for view in VIEW_SPECS if view.key in "123457"),
+    *(Scene(f"long-{view.name}", view.key, wide=True) for view in VIEW_SPECS if view.key in "123456"),
     Scene("long-detail", "5", "acme", "enter", wide=True),
     Scene("long-requeue", "escape 6 R", wide=True),
 )

@@ -295,6 +295,9 @@ def _ask_before_undo(night: _Night, path: Path) -> None:
         ctx.on_failure("refund", str, "re_21")
         raise NameError("name 'numbr' is not defined")
 
+    # The screens show where it has failed.
+    function = pay_order.definition.fn
+    function.__code__ = function.__code__.replace(co_filename="/srv/shop/shop.py", co_firstlineno=60)
     pay_order.spawn()
     task = claim(night.engine, worker_id="web1:4711:1", queue="people")
     process_task(night.engine, handlers=app.handlers(), task=task)
