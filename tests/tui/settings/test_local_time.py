@@ -81,10 +81,10 @@ async def test_one_key_switches_every_time_to_utc_even_on_a_frozen_screen(
     async with running(path, clock, size=(120, 40)) as pilot:
         await go_to(pilot, "5", shop.failed)
         await pilot.press("enter")
-        await says(pilot, "● live  01:00:00 CET", "AT (CET)")
+        await says(pilot, "● live  01:00:00 CET", "started 01:00:00")
         assert "00:00:00" not in text(pilot)
         await pilot.press("p", "U")
-        await says(pilot, "AT (UTC)", "00:00:00 UTC")
+        await says(pilot, "started 00:00:00", "00:00:00 UTC")
         assert "01:00:00" not in text(pilot)
         assert "CET" not in text(pilot)
 
