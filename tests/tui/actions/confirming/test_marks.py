@@ -150,7 +150,7 @@ async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_presen
             "Woke 1 task, skipped 1 (changed meanwhile).",
             "skipped 1: cannot wake the task:",
             "cancelled, not sleeping",
-            "sync ",
+            "sync0 ",
         )
         await pilot.press("escape")
     assert states(path)[unalike[1]] == "pending"
