@@ -248,8 +248,9 @@ class WaterfallTable(TitledTable[Fact]):
         if heading != self.pinned:
             self.pinned = heading
             self.refresh()
-        # No key press can go astray if a row leaves, unless it is about another task or a question.
-        if self.record is None or self.follows or not (self.record.relative or self.record.question):
+        # A row that leaves must linger only if a key press could then go to another task or question.
+        fact = self.record
+        if fact is None or self.follows or not (fact.relative or fact.children or fact.question):
             self.came_back()
         self.show_rows(rows, now)
 

@@ -105,7 +105,7 @@ def test_a_task_that_does_not_end_in_time_goes_on_unwatched(path: Address, live:
     )
     assert live.get_task(task.task_id).state == "pending"
     [line, _] = output.splitlines()
-    assert re.fullmatch(r"[0-9:]{8}  \S pending, attempt 1 waits for a worker since [0-9:]{8}", line)
+    assert re.fullmatch(r"[0-9:]{8}  \S ready, attempt 1 waits for a worker since [0-9:]{8}", line)
 
 
 def test_what_names_no_task_or_several_is_reported(path: Address, live: DurableEngine) -> None:

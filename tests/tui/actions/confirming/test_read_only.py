@@ -147,7 +147,7 @@ async def test_a_click_where_an_action_would_be_does_nothing(
     async with running(path, clock, read_only=True) as pilot:
         await go_to(pilot, "5", shop.running)
         for hint in text(pilot).splitlines()[-1].split("  "):
-            if "quit" not in hint:
+            if hint.strip() and "quit" not in hint:
                 await pilot.click(
                     "#keys", offset=(text(pilot).splitlines()[-1].find(hint) + len(hint) - 1, 0)
                 )
