@@ -185,7 +185,7 @@ async def watch_the_retry_and_the_wait(viewer):
 
 async def emit_the_approval(viewer):
     story = viewer.story
-    await viewer.confirm(["e", "7", "ctrl+s"], APPROVAL, "1 run", story.load[-8:])
+    await viewer.confirm(["e", "7", "ctrl+s"], APPROVAL, "Wakes", story.load[-8:])
     story.wait_for(story.load, "failed")
     assert story.executed == [*CHUNKS, "upload", "upload", "publish"]
     assert story.engine.get_task(story.expense).state == "sleeping"
