@@ -207,6 +207,9 @@ class WaterfallTable(TitledTable[Fact]):
         if self.is_led:
             self._show_parts()
 
+    def on_resize(self) -> None:
+        self.redraw()  # The heading counts the rows that are in sight.
+
     def _show_parts(self) -> None:
         """Scroll as many of the parts of the cursor's row into view as fit below it."""
         if self.record is not None and self.is_open:
