@@ -132,7 +132,7 @@ def test_children_that_are_named_after_their_parent_count_as_requeued(shop: Shop
     assert (counts[Status.DONE], tree.result()) == (7, 15)
 
 
-@pytest.mark.parametrize("how", ["map", "handles", "no context"])
+@pytest.mark.parametrize("how", ["map", "handles"])
 def test_a_parent_gets_the_results_of_the_tasks_that_replace_its_undone_children(
     shop: Shop, how: str
 ) -> None:
@@ -143,7 +143,7 @@ def test_a_parent_gets_the_results_of_the_tasks_that_replace_its_undone_children
     def whole(ctx: Context) -> list[int]:
         return list(ctx.map("parts", shop.undoing, [1, 2, 3])) if how == "map" else plain()
 
-    parent = shop.app.task(plain if how == "no context" else whole, repeat_spawns=False).spawn()
+    parent = shop.app.task(whole, repeat_spawns=False).spawn()
     shop.requeue(parent.task_id)
     assert (parent.result(), shop.ran) == ([1, 2, 3], [1, 3])
 

@@ -374,34 +374,11 @@ def fan_out_requeued_after_an_outage(site):
     site.start(body)
 
 
-# A function without a context waits for its children, and starts again after each wait.
 
 
-def _pricer(site: Site) -> Callable[[Any], Any]:
-    def price(row: site.tables.row_type, currency: str = "") -> site.tables.row_type:
-        return row
-
-    task = site.queue.child(price)
-    return lambda row: task.spawn(row, *site.constants)
 
 
-@program(Duplicates.ALLOWED)
-def waits_for_each_result(site):
-    price = _pricer(site)
-    site.start(partial(site.drain, lambda row: site.tables.process(price(row).result())))
 
 
-@program(Duplicates.ALLOWED)
-def waits_for_each_child_that_marks(site):
-    send = site.mailer(marks=True)
-    site.start(partial(site.fan_out, lambda row: send(row).result()))
 
 
-@program(Duplicates.ALLOWED)
-def spawns_all_and_then_waits(site):
-    def body():
-        handles = {row: price(row) for row in site.tables.unsent()}
-        site.drain(lambda row: site.tables.process(handles[row].result()))
-
-    price = _pricer(site)
-    site.start(body)
