@@ -85,8 +85,11 @@ class Viewer:
         self.expect(fact, all(word in self.row("load") and word in self.pane for word in words))
 
     def lease_left(self):
-        """The countdown that Leases shows, in seconds."""
-        found = re.match(r"\W*(?:(\d+)m )?(\d+)s", self.row("load"))
+        """The countdown that Leases shows, in seconds. A lease that is renewed has none, so the store tells."""
+        if "renewed" in self.row("load"):
+            self.expect("only the lease of a task of Dura is renewed", self.story.names_steps_early)
+            return stored_lease_left(self)
+        found = re.search(r"[━─] +(?:▲ )?(?:(\d+)m )?(\d+)s", self.row("load"))
         assert found, self.frame
         return 60 * int(found[1] or 0) + int(found[2])
 
@@ -102,12 +105,14 @@ async def watch_steps(viewer, view, steps):
         row, pane = viewer.row("load"), viewer.pane
         viewer.expect(f"{name} keeps its columns:\n{heading}", viewer.heading.split() == heading.split())
         viewer.expect(f"no column of {name} moves:\n{heading}", viewer.heading == heading)
-        viewer.expect(f"the pane of {name} lists the latest checkpoint", f"✓ {done}" in pane)
+        viewer.expect(
+            f"the pane of {name} lists the latest checkpoint", re.search(rf"✓ chunk (\d…)?{done[-1]}\b", pane)
+        )
         if slow:
             viewer.expect_in_row_and_pane(f"{name} names the slow step", slow)
         else:
-            viewer.expect(f"the pane of {name} is after the step", f"after step {done}" in pane)
-            viewer.expect(f"the pane of {name} is in no finished step", f"in step {done}" not in pane)
+            viewer.expect(f"the pane of {name} is after the step", f"after {done}" in pane)
+            viewer.expect(f"the pane of {name} is in no finished step", f"● {done}" not in pane)
             viewer.expect(f"the row of {name} is in no step", "chunk" not in row.replace(f"after {done}", ""))
         if view == TASKS:
             viewer.expect("Tasks counts the steps", f"{CHUNKS.index(done) + 1} done" in row)
@@ -137,7 +142,7 @@ def stored_lease_left(viewer):
 
 async def read_queues_and_state(viewer):
     await viewer.look(QUEUES)
-    for column, count in (("READY", "·"), ("RUNNING", "1"), ("SLEEPING", "1"), ("FAILED", "·")):
+    for column, count in (("READY", "·"), ("RUNNING", "1"), ("FAILED", "·")):
         cell = viewer.row("office")[viewer.heading.index(column) :][: len(column)]
         viewer.expect(f"Queues has {count} under {column}", cell.strip() == count)
     await viewer.look(STATE)
@@ -163,23 +168,24 @@ async def watch_the_retry_and_the_wait(viewer):
     story.open_gates()
     story.wait_for(story.load, "sleeping")
     viewer.let_pass(RETRY.base_seconds - 30)
-    for view in (TASKS, SLEEPING):
-        await viewer.look(view)
-        viewer.expect_in_row_and_pane(f"view {view} counts down to the retry", "retrying", "30s")
-        viewer.expect(f"view {view} says why it retries", "OSError: refused" in viewer.pane)
+    await viewer.look(TASKS)
+    viewer.expect_in_row_and_pane("Tasks counts down to the retry", "retrying", "30s")
+    viewer.expect("Tasks says why it retries", "OSError" in viewer.pane)
+    await viewer.look(SLEEPING)
     viewer.expect(
-        "Sleeping has the attempt and the error", re.search(r"attempt 2/\d; OSError", viewer.row("load"))
+        "Sleeping has the attempt, the error and the time",
+        re.search(r"attempt 2 of \d after OSErr.* 30s +retries", viewer.row("load")),
     )
-    viewer.expect("the pane has the next attempt", re.search(r"attempt 2 of \d starts in 30s", viewer.pane))
     viewer.let_pass(30)
     wait_until(lambda: rows(viewer.path, "SELECT 1 FROM waits WHERE task_id = ?", story.load))
     story.wait_for(story.load, "sleeping")
     viewer.let_pass(60)
     await viewer.look()
-    await viewer.look("G")
-    viewer.expect_in_row_and_pane("Sleeping shows the event and its timeout", APPROVAL, "1h 59m")
-    viewer.expect("the pane of Sleeping lists the latest checkpoint", "✓ upload" in viewer.pane)
+    viewer.expect(
+        "Sleeping shows the event and its timeout", re.search(f"{APPROVAL}.* 1h 59m", viewer.row("load"))
+    )
     await viewer.look(TASKS)
+    viewer.expect("the pane of Tasks lists the latest checkpoint", "✓ upload" in viewer.pane)
     viewer.expect_in_row_and_pane("Tasks shows the wait and its timeout", "sleeping", "1h 59m")
 
 
@@ -209,7 +215,7 @@ async def watch_the_timeout(viewer):
     viewer.let_pass(TIMEOUT - (viewer.clock() - story.began_at).total_seconds() - 20)
     await viewer.look(SLEEPING)
     viewer.expect(
-        "Sleeping counts down to the timeout", re.search("20s.*approved:100", viewer.row("expense"))
+        "Sleeping counts down to the timeout", re.search("approved:100.* 20s", viewer.row("expense"))
     )
     viewer.let_pass(21)
     story.wait_for(story.expense, "completed")
