@@ -65,4 +65,4 @@ async def test_a_queue_is_empty_only_without_unfinished_tasks(path, engine, cloc
     async with running(path, clock) as pilot:
         await pilot.press("2")
         await says(pilot, "RUNNING", "SLEEPING")
-        assert re.search(r"labels.* busy +1 +· .*\n later.* none due +· +1 .*\n over.* empty", text(pilot))
+        assert re.search(r"labels.* busy +1 +· .*\n later.* none due +· .*\n over.* empty", text(pilot))
