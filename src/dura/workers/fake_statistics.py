@@ -17,6 +17,7 @@ from dura.store.statistics.time_series import (
     Durations,
     Period,
     periods_of,
+    record_removed,
     replace_periods,
     text_at,
 )
@@ -25,13 +26,6 @@ from dura.workers.background.pool_heartbeat import DURA_VERSION
 __all__ = ["Durations", "Period", "add_removed_counts", "add_stopped_pool", "change_series", "learn_anew"]
 
 _ALL_ROWS: Final = 1_000_000
-
-
-_ADD_REMOVED: Final = """
-    INSERT INTO dura_removed_counts (seconds, period, completed, failed) VALUES (?, ?, ?, ?)
-    ON CONFLICT (seconds, period) DO UPDATE SET completed = dura_removed_counts.completed + excluded.completed,
-        failed = dura_removed_counts.failed + excluded.failed
-"""
 
 
 def change_series(engine: DurableEngine, name: str, change: Callable[[list[Period]], list[Period]]) -> None:
@@ -50,7 +44,7 @@ def add_removed_counts(engine: DurableEngine, periods: Sequence[Period]) -> None
         for each in periods
         if each.began > engine.now().timestamp() - min(counted.kept_seconds, DAY + HOUR)
     ]
-    engine.database.write(lambda tx: tx.executemany(_ADD_REMOVED, rows))
+    engine.database.write(lambda tx: record_removed(tx, rows))
 
 
 def learn_anew(engine: DurableEngine) -> None:

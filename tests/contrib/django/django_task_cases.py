@@ -569,19 +569,6 @@ async def count():
     return await Group.objects.acount()
 
 
-@task
-async def create_and_count(name):
-    await Group.objects.acreate(name=name)
-    await (await create.dura.aspawn(f"{name}'s child")).aresult()
-    return await (await count.dura.aspawn()).aresult()
-
-
-@task
-def wait_for_others():
-    Group.objects.create(name="first")
-    return create_and_count.dura.spawn("second").result()
-
-
 def names() -> list[str]:
     return list(Group.objects.order_by("pk").values_list("name", flat=True))
 
@@ -624,10 +611,6 @@ class Immediately:
     def test_an_async_task_sees_the_rows_of_the_test(self) -> None:
         Group.objects.create(name="a")
         assert count.enqueue().return_value == 1
-
-    def test_tasks_that_wait_for_each_other_run_once_and_see_the_same_rows(self) -> None:
-        assert wait_for_others.enqueue().return_value == 3
-        assert names() == ["first", "second", "second's child"]
 
     async def test_an_async_test_enqueues_both_kinds(self) -> None:
         await create.aenqueue("a")

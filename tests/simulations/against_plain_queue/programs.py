@@ -372,13 +372,3 @@ def fan_out_requeued_after_an_outage(site):
 
     task = site.queue.child(mail)
     site.start(body)
-
-
-
-
-
-
-
-
-
-

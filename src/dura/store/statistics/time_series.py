@@ -135,6 +135,18 @@ def rolled_up(periods: Sequence[Period], now: float) -> list[Period]:
     return [*by_hour(old), *(each for each in periods if edge < each.ended <= now)]
 
 
+def record_removed(tx: Transaction, rows: Sequence[tuple[int, str, int, int]]) -> None:
+    """Add `(seconds, period, completed, failed)` to the counts of the tasks that cleanup has removed."""
+    tx.executemany(
+        """
+        INSERT INTO dura_removed_counts (seconds, period, completed, failed) VALUES (?, ?, ?, ?)
+        ON CONFLICT (seconds, period) DO UPDATE SET completed = dura_removed_counts.completed + excluded.completed,
+            failed = dura_removed_counts.failed + excluded.failed
+        """,
+        rows,
+    )
+
+
 def replace_periods(tx: Transaction, name: str, before: Sequence[Period], after: Sequence[Period]) -> None:
     """Replace the stored periods `before` of a task name with `after`, writing only the rows that differ."""
     old, new = ({each.ended: each for each in periods} for periods in (before, after))
