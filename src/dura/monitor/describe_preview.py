@@ -256,7 +256,7 @@ def _has_details(task: TaskPlan) -> bool:
 
 
 def _resuming(task: TaskPlan, now: datetime) -> str:
-    text = "resume" if task.kept or task.kept_failures else "start from the beginning"
+    text = "resume" if task.kept or task.kept_failures or task.retried else "start from the beginning"
     if task.due_at is not None:
         text += f" at {at_with_zone(task.due_at, now)}"
     if task.kept:

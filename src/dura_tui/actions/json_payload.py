@@ -57,7 +57,10 @@ def parse_payload(text: str) -> Any:
     except InvalidJson as error:
         gap = first_gap(text)
         if gap is None or error.at.start < gap.start:
-            raise PayloadError(f"not JSON: {error}" if error.malformed else str(error), error.at) from error
+            hint = "; text needs double quotes" if text[error.at.start :][:1].isalpha() else ""
+            raise PayloadError(
+                f"not JSON: {error}{hint}" if error.malformed else str(error), error.at
+            ) from error
         line = text[: gap.start].count("\n") + 1
         said = f"fill in {text[gap]} at line {line} (null is allowed)"
         raise PayloadError(said, gap, unfinished=True) from error

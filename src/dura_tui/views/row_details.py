@@ -80,7 +80,7 @@ def details(fact: Fact, detail: TaskDetail, snapshot: Snapshot, now: datetime, r
     # A value stands in full below, so its beginning need not stand above it.
     is_value = fact.json is not None and plain(fact.cells[1])[:1] == fact.json[:1]
     said = [] if is_value or fact.question or not fact.cells[1] else [fact.cells[1]]
-    lines = [*said, *in_full(fact)]
+    lines = [*said, *in_full(fact)] or ([cell("returned nothing", FAINT)] if fact.json == "null" else [])
     return Details(title, "", [*lines, *(room.gap if lines else ()), *_times(fact, detail, now)])
 
 

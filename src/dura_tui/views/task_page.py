@@ -507,6 +507,8 @@ class DetailView(View):
             failed = failure_of(fact)
             source = (failed.failure if failed else fact.json) or "\n".join(map(plain, lines))
             self.post_message(View.ReadValue((failed or fact).title, lines, source))
+        else:
+            self.table.action_unfold()
 
     def back(self) -> bool:
         """Leave an enlarged pane, or return to the task from which this one was opened. Return whether it did."""

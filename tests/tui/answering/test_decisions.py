@@ -60,7 +60,7 @@ class Bank:
         (str, "down t r y enter", 1, ["try"]),
         (None, "down", 1, [None]),
         (Receipt, "down a enter 7 enter", 1, [Receipt("a", 7)]),
-        (..., "down enter [ 1 ] enter", 1, [[1]]),
+        (..., "down [ 1 ] enter", 1, [[1]]),
         (str, "down x down", 2, ["tr_2"]),
         (str, "up", 1, []),
     ],

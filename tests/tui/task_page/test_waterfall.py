@@ -98,7 +98,7 @@ async def test_five_thousand_steps_are_three_rows_until_they_are_unfolded(path, 
         await show(pilot, task_id)
         await says(pilot, "4,500 earlier steps", "✓ chunk 4501…5000 ▸", "500 steps", "● after chunk 5000")
         assert table(pilot).row_count == 3
-        await pilot.press("up", "right", "down")
+        await pilot.press("up", "enter", "down")
         await says(pilot, "├ ✓ chunk 4501", "of 503")
         await pilot.press("G")
         await says(pilot, "└ ✓ chunk 5000")

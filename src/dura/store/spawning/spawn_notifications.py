@@ -40,12 +40,11 @@ def report_question(tx: Transaction, task_id: str, name: str, step: str, questio
     """Spawn the notice task that reports a task's `question` (JSON). Return False if none is configured."""
     if rule := _rule(tx, name, "question"):
         asked = _object(question)
-        message, details = asked["question"], asked["details"]
-        if "doubted_call" in asked and "error" in details:
-            # The errors may hold secrets, which a notice hides in its message, but not in its details.
-            details.pop("refusal", None)  # The question's text has it too.
-            message += f"\nThe call has ended with: {details.pop('error')}"
-        facts = {"step": step, "message": message, "details": details, "to": asked["to"]}
+        details = asked["details"]
+        if "doubted_call" in asked:
+            # The text has the errors too. A notice hides their secrets there, but would not in its details.
+            details = {"began_at": asked["doubted_call"]}
+        facts = {"step": step, "message": asked["question"], "details": details, "to": asked["to"]}
         _spawn(tx, rule, task_id, "question", facts)
     return rule is not None
 

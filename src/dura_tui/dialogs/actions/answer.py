@@ -29,9 +29,11 @@ from dura.records import Snapshot, TaskDetail, Want
 from dura.records.constants import MAX_DETAIL_WAITS
 from dura.values import json_text
 from dura.values.json_schema import describe
+from dura.values.parse_typed_input import fit_answer
+from dura_tui.actions.json_payload import parse_payload
 from dura_tui.actions.selection import Selection, Target
 from dura_tui.dialogs.actions.confirm import ActionDialog
-from dura_tui.dialogs.actions.fields import Choices, Fault, Field, Json, Line, Rows, fact, field_for
+from dura_tui.dialogs.actions.fields import Choices, Field, Json, Line, Rows, fact, field_for
 from dura_tui.dialogs.dialog import Paragraph
 
 _NEEDS_YOU: Final = cell("? needs you", "yellow")
@@ -159,6 +161,11 @@ class DoubtDialog(AnswerDialog):
         again = Choice("No, call it again", "again", f"calls {step} a second time", is_risky=True)
         self._no = Choices([again, Choice("No, give up", "fail", f"lets {step} fail")], id="not-happened")
         self._answer = field_for(form, "result")
+        if isinstance(
+            self._answer, Json
+        ):  # An editor would keep the arrows, which lead to the other choices.
+            missing = 'Type the result as JSON, such as "text", or null if the step returns nothing.'
+            self._answer = Line(lambda text: fit_answer(form, parse_payload(text)), missing)
         self._field = Field(self._answer).set_class(isinstance(self._answer, Line), "-indented")
         self._asked.display = self._field.display = self._yes.can_focus = self._no.can_focus = False
         return self._yes, self._field, self._no
@@ -187,7 +194,7 @@ class DoubtDialog(AnswerDialog):
 
     def hints(self) -> list[str]:
         hints = super().hints()
-        return hints if isinstance(self.focused, Json | Choices | VerticalScroll) else ["↑↓ choose", *hints]
+        return hints if isinstance(self.focused, Choices | VerticalScroll) else ["↑↓ choose", *hints]
 
     @property
     def is_risky(self) -> bool:
@@ -198,8 +205,6 @@ class DoubtDialog(AnswerDialog):
             return self._no.parsed()
         if not self._takes_result:
             return "done"
-        if isinstance(self._answer, Json) and not self._answer.text.strip():
-            raise Fault("Type the result as JSON, or null if the step returns nothing.", self._answer, FAINT)
         return {"result": self._answer.parsed()}
 
     def draw_fields(self) -> None:

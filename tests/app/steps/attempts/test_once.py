@@ -101,7 +101,7 @@ def test_an_exception_asks_one_question_that_names_the_step_and_the_error(sandbo
     sandbox.advance(days=400)
     assert (question_of(app), done) == (first, ["charge"])
     assert first.step == "charge"
-    assert first.question.startswith("Did step 'charge' have its effect? It has no result.")
+    assert first.question.startswith("Did step 'charge' have its effect? It has no result: TimeoutError: no")
     assert first.details["error"] == "TimeoutError: no answer"
 
 
@@ -204,7 +204,7 @@ def test_a_result_that_cannot_be_stored_is_asked_for(sandbox, app, deploy, repli
     replies.append("no receipt")
     handle = deploy(Step("charge", once=True, give_up_on=ValueError)).spawn()
     sandbox.drain()
-    assert "The step's function returned" in question_of(app).details["error"]
+    assert "The step's function returned" in question_of(app).question
     app.answer(handle, {"result": {"number": 7}})
     assert (handle.result(), done) == (7, ["charge"])
 
@@ -224,14 +224,12 @@ def test_the_question_after_a_timeout_warns_of_the_call_that_still_executes(path
     with closing(app.engine), app.workers(1):
         handle = order.spawn()
         wait_until(app.engine.open_questions)
-        asked = question_of(app)
+        asked = question_of(app).question
         release.set()
         wait_until(lambda: rows(path, "SELECT abandoned FROM dura_calls WHERE step_name != ''") == [(0,)])
         app.answer(handle, "done")
         handle.result()
-    assert "StepTimeout" in asked.details["error"]
-    assert "may still be executing" in asked.question
-    assert (asked.details["may_be_executing"], done) == (True, ["charge"])
+    assert ("StepTimeout" in asked, "may still be executing" in asked, done) == (True, True, ["charge"])
 
 
 def test_a_hook_that_fails_before_the_call_leaves_no_doubt(sandbox, deploy, done):
@@ -291,7 +289,7 @@ def test_a_requeued_task_asks_again(sandbox, app, doubted, done, end, from_scrat
     sandbox.drain()
     app.engine.requeue_task(doubted.task_id, keep_checkpoints=not from_scratch)
     sandbox.drain()
-    assert ("no answer" in question_of(app).details["error"], done) == (True, ["charge"])
+    assert ("no answer" in question_of(app).question, done) == (True, ["charge"])
 
 
 def test_a_task_that_was_late_asks_again_after_a_requeue(sandbox, app, deploy, replies, done):
@@ -418,7 +416,7 @@ def test_a_call_that_failed_before_the_step_had_once_is_not_repeated(sandbox, ap
     sandbox.drain()
     deploy(ONCE)
     sandbox.advance(minutes=1)
-    assert ("OSError: reset" in question_of(app).details["error"], done) == (True, ["charge"])
+    assert ("OSError: reset" in question_of(app).question, done) == (True, ["charge"])
     app.answer(handle, "again")
     assert handle.result() == 2
 
@@ -468,7 +466,7 @@ def test_a_call_that_was_cancelled_is_asked_about_when_the_function_makes_it_aga
 
     handle = order.spawn()
     sandbox.advance(minutes=1)
-    assert "interrupted" in question_of(app).details["error"]
+    assert "interrupted" in question_of(app).question
     app.answer(handle, "done")
     assert (handle.result(), done) == (None, ["charge"])
 

@@ -86,7 +86,7 @@ def test_after_its_timeout_it_asks(path):
     with closing(app.engine), app.workers(1):
         load.spawn()
         wait_until(app.engine.open_questions)
-        assert "timeout" in app.engine.open_questions()[0].details["error"]
+        assert "timeout" in app.engine.open_questions()[0].question
 
 
 @kinds
@@ -102,7 +102,7 @@ def test_it_may_spawn_but_not_wait(app, sandbox, done, is_async):
     app.task(name="load", once=True)(aload if is_async else load).spawn()
     sandbox.drain()
     (question,) = app.engine.open_questions()
-    assert ("has once=True" in question.details["error"], done) == (True, ["child"])
+    assert ("has once=True" in question.question, done) == (True, ["child"])
 
 
 def test_it_is_refused_with_a_context_and_as_the_function_of_a_step(app, sandbox, done):

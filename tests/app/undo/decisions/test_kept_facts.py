@@ -359,7 +359,7 @@ def test_a_step_whose_result_cannot_be_stored_waits_for_that_result(app, sandbox
     handle = unstorable_order(app, kind, done, step).spawn()
     sandbox.advance("1h")
     [asked] = app.engine.open_questions()
-    assert (done, "its result cannot be stored" in asked.details["error"]) == (["ship"], True)
+    assert (done, "its result cannot be stored" in asked.question) == (["ship"], True)
     app.answer(handle, {"result": "label 7"})
     assert (handle.result(), done) == ("label 7", ["ship"])
 

@@ -21,7 +21,7 @@ def order_with(path, engine, step):
     return app, order
 
 
-async def test_a_renamed_step_has_both_names_in_its_row_and_both_cures_one_enter_away(path, engine, clock):
+async def test_a_renamed_step_has_both_names_in_its_row_and_leaves_the_cures_to_its_page(path, engine, clock):
     before, order = order_with(path, engine, "charge")
     order.spawn()
     work(engine, before)
@@ -35,8 +35,8 @@ async def test_a_renamed_step_has_both_names_in_its_row_and_both_cures_one_enter
         assert "new=True" not in text(pilot)
         await pilot.resize_terminal(80, 24)
         await pilot.press("enter")
-        await says(pilot, "was=", "new=True")
-        assert "charge happens twice" in unbroken(pilot)
+        await says(pilot, "Open the task, whose page shows how to correct the code")
+        assert "new=True" not in unbroken(pilot)
 
 
 async def test_a_step_in_doubt_is_decided_from_its_row_and_no_advice_names_a_command(path, engine, clock):

@@ -572,8 +572,9 @@ def _resolve_doubt(run: Execution, step: StepCall) -> Stored | Wait | None:
 
 
 def _question(step: StepCall, doubt: Doubt, refusal: str = "") -> str:
-    lines = [f"Did step {step.name!r} have its effect? It has no result."]
-    details: dict[str, object] = {"began_at": doubt.begun_at, "error": doubt.error or _INTERRUPTED}
+    error = doubt.error or _INTERRUPTED
+    lines = [f"Did step {step.name!r} have its effect? It has no result: {error}"]
+    details: dict[str, object] = {"began_at": doubt.begun_at, "error": error}
     if refusal:
         details["refusal"] = refusal
     if doubt.was_abandoned:
