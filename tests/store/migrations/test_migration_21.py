@@ -8,7 +8,7 @@ import pytest
 from dura import Context, Dura, Limit, TaskFailed
 from releases.stores.dumps import restore
 from store.migrations.old_rows import EARLIER, LATER, insert, upgraded
-from support.stores.stores import rows
+from support.stores.stores import plain, rows
 
 pytestmark = pytest.mark.usefixtures("shared_sessions")
 
@@ -94,3 +94,15 @@ def test_a_schedule_gets_its_default(old):
         ]
     assert None in before
     assert after == [each or "once" for each in before]
+
+
+def test_the_parameters_of_a_schedule_stay_as_they_are(old):
+    read = "SELECT value FROM dura_schedules WHERE name = 'stocktaking'"
+    [(value,)] = rows(old, read)
+    value = value.replace('"missed": null', '"missed": "all"').replace(
+        '"params": {}', '"params": {"missed": null}'
+    )
+    with plain(old) as store:
+        store.execute("UPDATE dura_schedules SET value = ? WHERE name = 'stocktaking'", (value,))
+    with upgraded(old):
+        assert rows(old, read) == [(value,)]

@@ -46,4 +46,6 @@ ALTER TABLE waits DROP COLUMN blocking_claim;
 ALTER TABLE waits DROP COLUMN resuming;
 ALTER TABLE checkpoints DROP COLUMN awaited;
 
-UPDATE dura_schedules SET value = regexp_replace(value, '"missed": ?null(, ?"next_at")', '"missed": "once"\1');
+-- A schedule stores its default. Its own "missed" comes before any in its task's parameters.
+UPDATE dura_schedules SET value = regexp_replace(value, '"missed": ?null', '"missed": "once"')
+WHERE substring(value FROM '"missed": ?(null|")') = 'null';
