@@ -261,7 +261,10 @@ def require_not_undone(tx: Transaction, task_id: str) -> None:
 
 def line_of(connection: Connection, task_id: str) -> list[str]:
     """Return a task and the ancestors of which it is not independent."""
-    sql = f"{_LINE} SELECT t.task_id FROM line l CROSS JOIN tasks t ON t.task_id = l.task_id"  # noqa: S608
+    # For a join, PostgreSQL may read the whole index of the ids.
+    sql = f"""{_LINE}
+        SELECT l.task_id FROM line l WHERE (SELECT 1 FROM tasks t WHERE t.task_id = l.task_id) IS NOT NULL
+    """  # noqa: S608 - a constant
     return [each for (each,) in connection.execute(sql, (json.dumps([task_id]),)).fetchall()]
 
 
