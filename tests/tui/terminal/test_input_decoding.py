@@ -46,7 +46,7 @@ def test_the_monitor_survives_a_byte_that_is_not_utf_8_and_exits_with_an_error_a
     terminal = Terminal("-c", CRASHING, path)
     request.addfinalizer(terminal.end)
     wait_until(lambda: "Overview" in terminal.shown().text)
-    terminal.press("\x1b[MC\udce3*4")
+    terminal.press("\x1b[MC\udce3*5")
     wait_until(lambda: "newest first" in terminal.shown().text)
     terminal.press("!")
     assert terminal.process.wait(60) == 1

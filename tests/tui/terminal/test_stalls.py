@@ -7,7 +7,6 @@ import pytest
 from textual import _time
 
 from dura import DurableEngine
-from dura.base.text.display import short_id
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import running, says, table
@@ -37,7 +36,7 @@ async def test_a_view_is_drawn_and_the_page_follows_the_cursor(
         stall_each_timer(monkeypatch)
         await pilot.press("5", "j")
         assert table(pilot).key == older
-        await says(pilot, f"send 0 {short_id(older)}   ")
+        await says(pilot, "─ send 0 ─")
 
 
 async def test_the_screen_follows_the_size_of_the_terminal(

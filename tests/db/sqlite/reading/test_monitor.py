@@ -30,7 +30,7 @@ from support.stores.stores import Address, plain
 from tui.support.harness import fill
 from tui.support.stored import found
 
-STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 219, "leases": 58}
+STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 219, "leases": 58, "workers": 58}
 """That a look at a view may ask; the overview counts two outcomes in each of sixty buckets of time, and judges
 three minutes of a store in which no pool records. Leases also finds out which steps hang, which leases are renewed,
 which workers are still in a run that they have lost, and what their tasks are called. It also reads the
