@@ -18,7 +18,7 @@ from textual.widgets import Input
 
 from dura.base.states import State
 from dura.base.text.display import plural, printable, short_id
-from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, plain
+from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, joined, plain
 from dura.monitor.format.clipping import clip
 from dura.monitor.format.print_tables import to_text
 from dura.monitor.lists.tasks.progress import progress_line
@@ -346,7 +346,7 @@ class DetailView(View):
             has_others = pane is shown[-1] and self._enlarged is None and self.table.can_focus
             named = [each for each in self._panes if each is pane or (has_others and each not in shown)]
             parts = [titles[each] if each is pane else cell(plain(titles[each]), FAINT) for each in named]
-            title = tuple(piece for part in parts if part for piece in ((" ─ ", FAINT), *part))[1:]
+            title = joined(*parts, between=(" ─ ", FAINT))
             set_title(pane, title, note=notes.get(pane, EMPTY))
         self._draw_found()
 

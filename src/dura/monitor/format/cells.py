@@ -87,6 +87,11 @@ def plain(pieces: Cell) -> str:
     return "".join(piece for piece, _ in pieces)
 
 
+def joined(*parts: Cell, between: tuple[str, str] = ("  ", "")) -> Cell:
+    """Return the parts that are not empty as one cell, with the piece `between` separating them."""
+    return tuple(piece for part in parts if part for piece in (between, *part))[1:]
+
+
 def state_word(name: str) -> str:
     """Return the word that people read for a state, which is `ready` for the stored state `pending`."""
     return "ready" if name == State.PENDING else printable(name)

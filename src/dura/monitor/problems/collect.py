@@ -14,7 +14,7 @@ from dura.base.states import LIVE
 from dura.base.text.display import printable, size
 from dura.db.read_transaction import ReadTransaction
 from dura.db.statement import with_fragments
-from dura.monitor.format.cells import FAINT, Cell, cell, plain
+from dura.monitor.format.cells import FAINT, Cell, cell, joined, plain
 from dura.monitor.format.format_values import ago, attempt_of, compact, one_line, worker_process
 from dura.monitor.problems.anomalies import MANY_RETRIES, with_symptoms
 from dura.monitor.problems.blocked_tasks import blocked_loop, holdup_problems, paused_by, why_paused
@@ -388,7 +388,7 @@ def headline(snapshot: Snapshot, now: datetime) -> Cell:
         usual = " and ".join(compact(round(each)) for each in snapshot.usual_throughput or ())
         parts.append((*settled(snapshot.throughput), (usual and f" (usually {usual})", FAINT)))
     parts.append(oldest_unfinished(snapshot, now))
-    return tuple(piece for part in parts if part for piece in (("  ", ""), *part))[1:]
+    return joined(*parts)
 
 
 def caveats(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:

@@ -9,7 +9,7 @@ from unicodedata import east_asian_width
 from dura.base.states import State
 from dura.base.text.display import plural, printable, short_id
 from dura.monitor.format import cells
-from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, plain
+from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, joined, plain
 from dura.monitor.format.format_values import (
     ago,
     at,
@@ -200,7 +200,7 @@ def waiting_words(task: TaskRow, now: datetime | None = None) -> Cell:
 
 
 def _joined(parts: Iterable[Cell]) -> Cell:
-    return tuple(piece for part in parts if part for piece in (_GAP, *part))[1:]
+    return joined(*parts, between=_GAP)
 
 
 def _noted(word: str, value: str) -> Cell:

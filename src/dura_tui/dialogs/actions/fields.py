@@ -19,14 +19,13 @@ from textual.widgets import Input
 from dura.actions.action import Choice
 from dura.base.text.display import printable
 from dura.base.text.display_zone import as_typed
-from dura.monitor.format.cells import FAINT, Cell, cell
+from dura.monitor.format.cells import FAINT, Cell, cell, joined
 from dura.monitor.format.print_tables import to_text
 from dura.values.json_schema import check_answer, describe, shown_answer, shown_choices
 from dura.values.parse_typed_input import fit_answer, read_answer
 from dura_tui.actions.json_payload import PayloadError, parse_payload
 from dura_tui.dialogs.dialog import Dialog, Frame, Menu, Paragraph
 from dura_tui.widgets.inputs import Entry, JsonEditor
-from dura_tui.widgets.live_table import joined
 
 type Form = Mapping[str, Any]
 
