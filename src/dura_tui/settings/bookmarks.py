@@ -73,7 +73,7 @@ def on_screen(bookmark: Bookmark) -> Bookmark:
         InvalidFilter: The filter of `workers` is not valid.
     """
     if bookmark.view == "workers":
-        # Its text is a part of a worker's id, and its columns are not on the screen.
+        # The filter's text is a part of a worker's id. The sort order is dropped, since Leases has other columns.
         where = [
             Condition(field="worker", values=(f"*{text}*",)) for text in texts(parse(bookmark.filter, ()))
         ]

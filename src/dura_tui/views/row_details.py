@@ -133,7 +133,8 @@ def _relative(fact: Fact, other: TaskDetail | None, now: datetime, room: Room) -
     if other is None or other.task.task_id != task.task_id:
         return Details(title, state, [fact.cells[1]])
     rows, failed = waterfall(other, now), failed_attempt(other)
-    led = next((each for each in rows if each.key == leading_key(other, rows)), Fact())
+    key = leading_key(other, rows)
+    led = next((each for each in rows if each.key == key), Fact())
     rows = [each for each in rows if not each.relative][-_MAX_CHILD_ROWS:]
     error = _error(failed.failure_reason or "", room) if failed else []
     drawn = WaterfallLines(

@@ -177,7 +177,7 @@ def clicked(action: str) -> Style:
     return Style(meta={"@click": action})
 
 
-_STAYING_ACTIONS: Final = ("screen.back", "screen.jump", "app.command_palette", "screen.help")
+_STAYING_ACTIONS: Final = ("screen.back", "screen.jump", "screen.help")
 
 
 def key_line(width: int, hints: Sequence[tuple[str, str, str]]) -> Text:

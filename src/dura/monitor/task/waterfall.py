@@ -58,7 +58,7 @@ _NOW: Final = "now"
 _MIN_FOLDED_ROWS: Final = 3
 _NUMBER: Final = re.compile(r"(\d+)")
 
-_SAME_ACTION: Final = timedelta(seconds=5)
+_MAX_AUDIT_LAG: Final = timedelta(seconds=5)
 """An entry of the audit is taken for the cause of an answer or a run that is this close to it."""
 
 _ON_A_STEP: Final = ("wake", "requeue", "reschedule")
@@ -201,7 +201,7 @@ def _actions(steps: dict[str, Fact], detail: TaskDetail, now: datetime) -> Itera
         each.end: name for name, fact in steps.items() for each in fact.spans if each.bar is Bar.ACTION
     }
     for action, fact in zip(detail.actions, action_facts(detail, now), strict=True):
-        near = (name for at, name in answers.items() if action.at and abs(at - action.at) <= _SAME_ACTION)
+        near = (name for at, name in answers.items() if action.at and abs(at - action.at) <= _MAX_AUDIT_LAG)
         if action.action == "answer" and (name := next(near, None)) is not None:
             reason = cell(printable(f": {action.reason}") if action.reason else "", FAINT)
             steps[name] = replace(steps[name], cells=row(steps[name].cells[0], steps[name].cells[1] + reason))
