@@ -205,6 +205,54 @@ def test_a_finished_step_counts_across_a_deploy(app, sandbox, paid, done, kind, 
 
 
 @both_kinds
+@pytest.mark.parametrize("in_child", [False, True])
+@pytest.mark.parametrize("end", ["cancellation", "GiveUp", "deadline"])
+def test_a_rollback_of_the_option_refunds_no_shipped_order(app, sandbox, paid, done, kind, in_child, end):
+    def ship(ctx):
+        return ctx.step(step, done.append, "ship")
+
+    async def ship_in_child(ctx):
+        await ctx.gather(await ctx.spawn(child))
+
+    step, child = SHIP, calling(app, kind, "shipment", ship)
+    handle = paid(app, kind, ship_in_child if in_child else ship, wait, give_up, deadline="1d").spawn()
+    sandbox.drain()
+    step = "ship"
+    if end == "cancellation":
+        handle.cancel()
+    elif end == "GiveUp":
+        app.emit("go on")
+    sandbox.advance(days=2)
+    assert (done, handle.status()) == (["ship"], "cancelled" if end == "cancellation" else "failed")
+
+
+@both_kinds
+def test_a_rollback_of_the_option_keeps_an_unknown_outcome_in_doubt(app, sandbox, paid, done, kind):
+    hourly = RetryStrategy(kind="fixed", base_seconds=3600)
+    step = Step("ship", retry=hourly, irreversible=True)
+    handle = paid(app, kind, lambda ctx: ctx.step(step, throw, ConnectionError("no reply"))).spawn()
+    sandbox.drain()
+    step = Step("ship", retry=hourly)
+    handle.cancel()
+    sandbox.drain()
+    assert (done, questions(app)) == ([], ["Has 'ship' happened"])
+
+
+@both_kinds
+def test_code_without_the_option_refunds_an_order_that_it_has_shipped_itself(app, sandbox, paid, done, kind):
+    def ship(ctx):
+        return ctx.step(step, done.append, "ship")
+
+    step = SHIP
+    paid(app, kind, wait, ship, give_up).spawn()
+    sandbox.drain()
+    step = "ship"
+    app.emit("go on")
+    sandbox.drain()
+    assert done == ["ship", "refund"]
+
+
+@both_kinds
 def test_a_step_that_has_finished_under_its_new_name_counts(app, sandbox, paid, done, kind):
     step = Step("send", was="ship", irreversible=True)
     handle = paid(app, kind, lambda ctx: ctx.step(step, done.append, "ship"), wait).spawn()
