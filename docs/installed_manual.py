@@ -12,7 +12,7 @@ from typing import Any
 
 _INSTALLED = (
     "README.md",
-    "CHANGELOG.md",
+    "CHANGELOG*.md",
     "docs/**/*.md",
     "docs/**/*.svg",
     "docs/*.sql",

@@ -4,7 +4,7 @@ import shlex
 from unittest.mock import Mock
 
 from docs.support.pages import DOCS, blocks
-from dura import Context, Dura, Item, Step
+from dura import Context, Dura, Every, Item, Step
 from dura.base.clock import system_clock
 from dura.cli import main
 from dura.testing import Sandbox
@@ -88,3 +88,25 @@ def test_a_reader_drops_the_items_that_a_reset_withdraws():
     names = {"handle": Mock(**{"stream.return_value": items})}
     exec(block_with("conversations.md", "withdraws"), names)
     assert names["shown"] == items[:1]
+
+
+def test_advance_runs_the_schedules_of_a_used_application_unless_told_not_to(dura_sandbox):
+    app, calls = Dura("shop.db"), []
+
+    @app.task
+    def note(what: str) -> None:
+        calls.append(what)
+
+    app.schedule("hourly", Every("1h"), note, "scheduled")
+    note.spawn("spawned")
+    dura_sandbox.advance(minutes=90)
+    assert calls == ["spawned", "scheduled"]
+    dura_sandbox.run_schedules = False
+    dura_sandbox.advance(days=1)
+    assert calls == ["spawned", "scheduled"]
+
+
+def test_the_settings_for_django_keep_the_options_of_a_project():
+    databases = {"default": {"OPTIONS": {"init_command": "PRAGMA foreign_keys=ON"}}}
+    exec(block_with("django.md", "INSTALLED_APPS"), {"INSTALLED_APPS": [], "DATABASES": databases})
+    assert databases["default"]["OPTIONS"].keys() == {"init_command", "transaction_mode", "timeout"}

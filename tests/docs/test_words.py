@@ -31,6 +31,36 @@ def test_terms_are_sorted(page: str) -> None:
     assert words == sorted(words)
 
 
+def test_glossary_is_short() -> None:
+    assert len(re.findall(r"\*\*[^*]+\*\*", (DOCS / "glossary.md").read_text("utf-8"))) <= 35
+
+
+def test_manual_uses_no_private_words_outside_of_code() -> None:
+    private = r"(?i)\b(?:accident|decision|discrepanc|symptom|defer|unfit|abandon)\w*"
+    pages = [ROOT / "README.md", *(page for page in DOCS.rglob("*.md") if page.name != "architecture.md")]
+    prose = {
+        page.name: re.sub(r"(?s)```.*?```|`[^`]*`|<!--.*?-->", "", page.read_text("utf-8")) for page in pages
+    }
+    assert {name: found for name, text in prose.items() if (found := re.findall(private, text))} == {}
+
+
+@pytest.mark.parametrize(
+    "term",
+    [
+        "exponential backoff",
+        "jitter",
+        "graceful shutdown",
+        "throttling",
+        "CPU-bound",
+        "daylight saving time",
+        "pruning",
+    ],
+)
+def test_a_search_of_the_guides_finds_the_usual_term(term: str) -> None:
+    guides = [" ".join(page.read_text("utf-8").split()) for page in (DOCS / "howto").glob("*.md")]
+    assert any(term in guide for guide in guides)
+
+
 def test_glossary_and_schema_name_every_state_and_cause() -> None:
     schema = (DOCS / "reference" / "schema.md").read_text("utf-8")
     for word in (*State, *SleepCause):

@@ -114,8 +114,8 @@ type Children = Literal["causes", "all", "none"]
                 "dura requeue orders.db 7f3a9c12 --allow alert",
                 "dura requeue orders.db --filter 'name:charge_* error:timeout'",
             ),
-            filter="requeue all tasks that match and have failed or wait for your decision; cancelled tasks are "
-            "included only if the filter has a term such as 'state:cancelled'",
+            filter="requeue all tasks that match and have failed or wait for you after a failure; cancelled "
+            "tasks are included only if the filter has a term such as 'state:cancelled'",
             asks="always",
         ),
     )

@@ -41,7 +41,7 @@ def check_deploy(
     `DurableEngine` of its own.
 
     It checks only the code up to where each task stands. A task that asks before its undo steps is judged by
-    what the answer `again` would do. If its function would fail by accident again, it is undecided. For a
+    what the answer `again` would do. If its function would fail unexpectedly again, it is undecided. For a
     task without a context, the check only compares the stored arguments with the function's parameters.
 
     These kinds of findings are unsafe. To accept a finding, pass the name that its entry mentions to `allow`.
@@ -80,7 +80,8 @@ def check_deploy(
 
     - `removed`: A recorded call is not made any more.
     - `needs_result`, if the step has `new=True`. The finding says whether the code below was checked with guessed
-      results. An exception there is undecided, unless the function raises it on purpose in only one branch.
+      results. An exception there is undecided, unless it is an expected failure that the function raises in
+      only one branch.
 
     Args:
         app: The application whose code is checked.

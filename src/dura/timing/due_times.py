@@ -60,17 +60,17 @@ class Cron:
     return at once on the other days. `ctx.scheduled_for` is in UTC, so convert it with `astimezone` before
     you test the day.
 
-    When the clocks change, dura behaves like Debian's cron:
+    When daylight saving time begins or ends, dura behaves like Debian's cron:
 
     - A fixed time, such as `30 2 * * *`, is due right after the change if it is in the hour that is missing
       in spring. In the hour that is repeated in autumn, it is due only the first time.
     - If the minute or the hour begins with `*`, the expression is not due in the missing hour, and is due
       both times in the repeated hour.
 
-    By default, a schedule does not run beside itself. With `overlap="wait"`, these rules apply:
+    By default, the runs of a schedule do not overlap. With `overlap="wait"`, these rules apply:
 
-    - A due time is held while an earlier task of the schedule is queued, runs, pauses before a retry, waits for a
-      `Limit` or a `Rate`, or waits for a task that does any of these.
+    - A due time is held while an earlier task of the schedule is queued, runs, waits for a retry, a `Limit`
+      or a `Rate`, or waits for a task that does any of these.
     - A delay, a sleep, an event, a message or a question holds nothing, nor does a wait for corrected code. So
       a task that resumes after one of these may run beside a later task. A `Limit` of 1 prevents that too.
     - Afterwards, only the latest held time gets a task, unless `missed` says otherwise.
@@ -78,8 +78,8 @@ class Cron:
 
     With `overlap="skip"`, these rules apply:
 
-    - A task makes the schedule skip until it has ended, even while it sleeps or waits, unless it waits for your
-      decision after a failure. A `deadline` on the task keeps it from stopping the schedule for ever.
+    - A task makes the schedule skip until it has ended, even while it sleeps or waits, unless it waits for
+      you after a failure. A `deadline` on the task keeps it from stopping the schedule for ever.
     - A skipped time is never made up for. With `missed="all"`, the first missed time gets a task, and the
       other missed times are skipped. `dura schedules` and the monitor show how many times were skipped, and
       for which task.

@@ -12,7 +12,7 @@ import pytest
 
 from docs.support.pages import PAGES, ROOT, Block, blocks_in
 from releases.manual.freezing import SUFFIXES
-from releases.manual.upgrade_steps import EDITS, upgraded
+from releases.manual.upgrade_steps import EDITS, read_changelog, upgraded
 
 FROZEN = {
     folder.name.removeprefix("documented-"): {
@@ -95,8 +95,7 @@ def have_same_programs(frozen: Manual, other: Manual, paths: tuple[str, ...]) ->
 
 
 def _after_upgrade_steps(release: str) -> Manual:
-    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    return Manual(release, upgraded(FROZEN[release], EDITS[release], changelog))
+    return Manual(release, upgraded(FROZEN[release], EDITS[release], read_changelog()))
 
 
 RELEASED = _after_upgrade_steps("2.13.0")

@@ -4,6 +4,8 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from docs.support.pages import ROOT
+
 
 @dataclass(frozen=True, kw_only=True)
 class Edit:
@@ -54,6 +56,11 @@ UNSAFE  1 task of `order` would wait for corrected code, because the new call
 ]
 
 EDITS: dict[str, list[Edit]] = {"2.13.0": _OF_2_13, "3.0.0": []}
+
+
+def read_changelog() -> str:
+    """The changelog, followed by the page of the older releases."""
+    return "\n".join((ROOT / name).read_text("utf-8") for name in ("CHANGELOG.md", "CHANGELOG-3.0.md"))
 
 
 def upgraded(files: dict[str, str], edits: Iterable[Edit], changelog: str) -> dict[str, str]:

@@ -11,7 +11,7 @@ import pytest
 
 from dura.records import ClaimedTask, maker
 from dura_tui.settings import config
-from releases.manual.upgrade_steps import steps_in
+from releases.manual.upgrade_steps import read_changelog, steps_in
 from releases.programs import command_lines, python_api, return_types
 from releases.stores.dumps import dump_file, restore
 from releases.stores.world import FIXTURES
@@ -72,7 +72,7 @@ def assert_kept(before: dict[str, list[str]], now: Any) -> None:
 
 
 def test_all_that_is_given_up_has_an_upgrade_step() -> None:
-    assert GIVEN_UP.keys() <= steps_in((FIXTURES.parents[1] / "CHANGELOG.md").read_text("utf-8"))
+    assert GIVEN_UP.keys() <= steps_in(read_changelog())
 
 
 def test_names_and_parameters_are_kept(released: Any) -> None:

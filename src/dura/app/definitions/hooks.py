@@ -102,8 +102,8 @@ class Hooks:
         """Surround each spawn or `map` that your code makes.
 
         The hook is not called when a replay passes that spawn again. It is also not called for tasks that are
-        spawned by a schedule, by an operator, or as a notice. If it fails before its `yield`, the task is not
-        spawned.
+        spawned by a schedule, by an operator, or as a notification. If it fails before its `yield`, the task
+        is not spawned.
         """
         return nullcontext()
 

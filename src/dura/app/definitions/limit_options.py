@@ -203,8 +203,9 @@ class Expect:
             hold up their schedule. Failures still raise their alarms, and so does a hang that others wait for.
         every: The longest time without a new task, up to eight days. Nights and holidays count too. It counts
             from the latest new task, but at most from when you first declared it. A spawn that returns an
-            existing task is no new task. The expectation outlasts the task's code, so that you notice a lost
-            import. If you remove the task on purpose, run `dura delete-state PATH dura.expectations NAME`.
+            existing task is no new task. The expectation outlasts the task's code, so that you are warned of
+            a lost import. If you remove the task on purpose, run
+            `dura delete-state PATH dura.expectations NAME`.
 
     Raises:
         InvalidValue: No argument is given, or a duration is invalid.

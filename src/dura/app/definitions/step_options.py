@@ -83,9 +83,9 @@ class Step:
             name: `Step(f"pay {month}", was=f"charge {month}")`.
         discard_result: If true, dura stores only that the step has finished, and `ctx.step` returns None. You
             cannot combine this option with `returns`.
-        retry: A `RetryStrategy`, which sets the pauses between the step's attempts. By default, the pauses
-            are 1, 4, 16 and 64 seconds, and further pauses grow to five minutes. Jitter shortens each by up
-            to a fifth.
+        retry: A `RetryStrategy`, which sets the delays between the step's attempts. The default is an
+            exponential backoff of 1, 4, 16 and 64 seconds, which then grows to five minutes. Jitter shortens
+            each by up to a fifth.
         give_up_on: The exceptions that fail the step without a further attempt. Give a class, a tuple of
             classes, or a function that takes the exception and returns true to give up. To retry only certain
             errors, give up on all others.
@@ -96,12 +96,11 @@ class Step:
             that has no idempotency keys. Such a step costs one more commit than other steps.
         irreversible: If true, the step is a point of no return. Once it has finished, the steps that
             `on_failure` has registered before it never run, in this task and in its ancestors. If the
-            outcome of any of its attempts is unknown, the task waits for your decision before it is undone,
-            fails or is cancelled. `GiveUp`, `RetryAfter` and the exceptions in `give_up_on` say that an
-            attempt had no effect, so raise them only if that is certain. A cancellation of
-            the task lets the step finish within its `timeout`, even if it is async. Each call costs one more
-            commit.
-        new: If true, the step is not a renamed one, and tasks that have already passed its place run it too.
+            outcome of any of its attempts is unknown, the task asks you before it runs undo steps, fails or
+            is cancelled. `GiveUp`, `RetryAfter` and the exceptions in `give_up_on` say that an attempt had no
+            effect, so raise them only if that is certain. A cancellation of the task lets the step finish
+            within its `timeout`, even if it is async. Each call costs one more commit.
+        new: If true, the step is not a renamed one, and tasks that are already past its line run it too.
             Otherwise, such tasks wait for corrected code when a deploy inserts the step.
 
     Raises:

@@ -405,8 +405,8 @@ def _send_arguments(parser: ArgumentParser) -> None:
         parser,
         "--key",
         "KEY",
-        "an idempotency key: if the task was already sent a message with this key, nothing is sent, and "
-        "the exit code is 0",
+        "a key that prevents duplicates: if the task was already sent a message with this key, nothing is "
+        "sent, and the exit code is 0",
     )
     help_text = (
         "after sending, print what the task publishes, until the task ends or waits for a message or an "

@@ -336,7 +336,7 @@ def _copy_arguments(parser: ArgumentParser) -> None:
         address,
         nargs="?",
     )
-    help_text = "abandon an unfinished copy, so that PATH accepts writes again"
+    help_text = "cancel an unfinished copy, so that PATH accepts writes again"
     parser.add_argument("--abort", action="store_true", help=help_text)
     arguments.operator(parser, wait="30s")
 
@@ -347,7 +347,7 @@ def _copy_arguments(parser: ArgumentParser) -> None:
         "Moves the store at PATH to TARGET. This is not a backup, because PATH refuses all writes from "
         "then on. TARGET also refuses writes until every row has been compared and the copy has passed "
         "`dura check`. Tasks that are running become pending in TARGET.\n\n"
-        "If the copy is interrupted, repeat the command to resume it. Repeating a finished copy changes "
+        "If the copy is interrupted, repeat the command to continue it. Repeating a finished copy changes "
         "nothing. --abort makes PATH accept writes again, but leaves the target as it is, so the target "
         "still refuses writes. After --abort, a new copy to that target starts from the beginning.\n\n"
         "The exit code is 1, and PATH stays usable, if the target is not empty, if the target cannot "
@@ -395,7 +395,7 @@ def _move(args: Namespace) -> Exit:
         except (KeyboardInterrupt, StoreError) as error:
             if not isinstance(error, StoreMoved):
                 note(
-                    "the copy is not finished: repeat the command to resume it, or abandon it with --abort "
+                    "the copy is not finished: repeat the command to continue it, or cancel it with --abort "
                     "in place of TARGET"
                 )
             raise

@@ -48,9 +48,9 @@ HTTP headers, and their bodies are cut if they are long.
 
 A tool that raises an error has as many attempts as `Dura` gives a step. It is not tried again if Pydantic AI
 says that another attempt would not help, as it does after a workspace's timeout. For `ask_before_undo`, such
-an error is an accident, and so is a result that cannot be stored. A tool fails on purpose with `GiveUp`, or
-with an error in its `give_up_on`. Pydantic AI's `AgentRunError` and `UserError` are on purpose only if they
-are in the task's `give_up_on`.
+an error is an unexpected failure, and so is a result that cannot be stored. A tool's failure is expected if
+it is a `GiveUp`, or an error in the tool's `give_up_on`. Pydantic AI's `AgentRunError` and `UserError` are
+expected only if they are in the task's `give_up_on`.
 
 If an error is not one of Pydantic AI's own, `agent.run` and `on_run_error` get a `StepFailed` that has the
 error as its `__cause__`.
