@@ -36,6 +36,9 @@ It returns the values inside the object, or the length of the text that the obje
 neither is known.
 """
 
+type Replace = Callable[[list[Any]], list[Any] | None]
+"""A function that returns plain values which hold all parts of some non-JSON objects of one class, or None."""
+
 MAX_JSON_CHARS: Final = 200_000_000
 """Maximum characters of a value as JSON. SQLite limits a row to 1 GB, and a character takes up to four bytes."""
 
@@ -95,7 +98,9 @@ _scan: Final = json.JSONDecoder().scan_once  # type: ignore[attr-defined]
 """The parser behind `json.loads`. Calling it directly skips the work that dominates for small values."""
 
 
-def _make_writer() -> Callable[[Any, int], Iterable[str]]:
+def _make_writer(
+    encoder: json.JSONEncoder, quote: Callable[[str], str]
+) -> Callable[[Any, int], Iterable[str]]:
     """Return a reusable instance of the C encoder that `JSONEncoder.encode` creates anew on each call.
 
     Creating that encoder takes longer than encoding a small value. The instance does not detect cycles, which
@@ -104,14 +109,16 @@ def _make_writer() -> Callable[[Any, int], Iterable[str]]:
     sample = {"é": [1.5, None], "a": True}
     with suppress(AttributeError, TypeError):
         write: Callable[[Any, int], Iterable[str]] = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
-            None, _encoder.default, json.encoder.encode_basestring, None, ": ", ", ", False, False, False
+            None, encoder.default, quote, None, ": ", ", ", False, False, False
         )  # fmt: skip
-        if "".join(write(sample, 0)) == _encoder.encode(sample):
+        if "".join(write(sample, 0)) == encoder.encode(sample):
             return write
-    return lambda value, _: (_encoder.encode(value),)
+    return lambda value, _: (encoder.encode(value),)
 
 
-_write: Final = _make_writer()
+_write: Final = _make_writer(_encoder, json.encoder.encode_basestring)
+
+_write_ascii: Final = _make_writer(_ascii_encoder, json.encoder.encode_basestring_ascii)
 
 
 class Payload(NamedTuple):
@@ -195,6 +202,11 @@ def decode(text: str | bytes | None) -> Any:
     return None if text is None else with_deep_stack(json.loads, text)
 
 
+def ascii_json(stored: Any) -> str:
+    """Return what `json.dumps(stored, allow_nan=False)` returns, in half the time for a small value."""
+    return "".join(_write_ascii(stored, 0))
+
+
 def is_scalar(value: Any) -> bool:
     """Return whether the value is a scalar that is certain to be unchanged by encoding and decoding."""
     # Only ASCII strings qualify, since two adjacent lone surrogates would be decoded as one character.
@@ -226,8 +238,10 @@ def is_small_json(value: Any) -> bool:
     return True
 
 
-def check_bounds(value: Any, parts: Parts | None = None) -> None:
+def check_bounds(value: Any, parts: Parts | None = None, stand_ins: Replace | None = None) -> None:
     """Reject a value that certainly exceeds a limit. `encode` checks the exact length later.
+
+    `stand_ins` only makes the check faster for a value with many objects.
 
     Raises:
         OutOfBoundsError: The value is too large or too deep, contains itself, or has an int with too many
@@ -236,7 +250,7 @@ def check_bounds(value: Any, parts: Parts | None = None) -> None:
     """
     items = value if type(value) is dict or type(value) is list else (value,)
     level = 1 if items is value else 0
-    if items is value and _is_plain_and_modest(value):
+    if (items is value or stand_ins) and _is_plain_and_modest(value, stand_ins):
         return
     if _measure(items, level, {}, parts, exact=False)[0] > MAX_JSON_CHARS // _UNDERESTIMATE:
         _measure(items, level, {}, parts, exact=True)
@@ -311,8 +325,8 @@ def without_notes(stored: Any) -> Any:
     return split_tags(stored)[0] if kind is str else stored
 
 
-def _is_plain_and_modest(value: Any) -> bool:
-    """Return whether a value has only JSON's own types, and is well within all limits.
+def _is_plain_and_modest(value: Any, stand_ins: Replace | None) -> bool:
+    """Return whether a value has only JSON's own types or objects with stand-ins, and is well within all limits.
 
     This takes a whole level of the value at a time, which for a table of records is several times as fast as
     `_measure`. A part that occurs twice counts twice, so a cycle makes the value too large or too deep.
@@ -321,11 +335,13 @@ def _is_plain_and_modest(value: Any) -> bool:
     count, size = 1, 0
     for _ in range(MAX_DEPTH):
         kinds = set(map(type, level))
-        if not kinds <= _PLAIN:
-            return False
         dicts, lists, texts, ints = (
             _of_type(kind, level) if kind in kinds else [] for kind in (dict, list, str, int)
         )
+        for kind in kinds - _PLAIN:
+            if stand_ins is None or (plain := stand_ins(_of_type(kind, level))) is None:
+                return False
+            lists.append(plain)
         count += 2 * sum(map(len, dicts)) + sum(map(len, lists))
         if count > _MAX_PLAIN_ITEMS or not _TEXT.issuperset(map(type, keys := [*chain.from_iterable(dicts)])):
             return False

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from dura.errors import NotStorable, Unfit, shown
 from dura.values.codecs.numpy_scalars import as_base, native, native_type, natives
+from dura.values.codecs.stand_ins import StandIns
 from dura.values.stored_json import OutOfBoundsError, check_bounds, is_small_json, with_deep_stack
 lazy from dura.redaction import Redaction
 
@@ -137,6 +138,8 @@ class Codec:
     """If the codec stands for such an annotation, the advice on how to correct it."""
     needs_check = False
     """Whether a new payload may be refused for a class or a constraint, although a replay loads it."""
+    convert_many: Callable[[list[Any]], list[Any]] | None = None
+    """A faster way to convert the items of a list. If it raises `WrongTypeError`, `convert` decides on each."""
 
     def __init__(
         self,
@@ -195,7 +198,7 @@ class Codec:
         subject = f"{where}: {what}" if where else what
         try:
             if not is_small:
-                with_deep_stack(check_bounds, value, _parts_of_models if self.reads_notes else parts_of)
+                with_deep_stack(self._check_bounds, value)
             return with_deep_stack(self.convert, value)
         except WrongTypeError as problem:
             if (
@@ -230,6 +233,11 @@ class Codec:
                 with suppress(WrongTypeError):
                     return leniently(with_deep_stack, self.restore, stored)
             raise problem.unfit(where, what) from None
+
+    def _check_bounds(self, value: Any) -> None:
+        may_be_long = type(value) in (list, dict) or hasattr(type(value), "__pydantic_fields_set__")
+        parts = _parts_of_models if self.reads_notes else parts_of
+        check_bounds(value, parts, StandIns() if may_be_long else None)
 
 
 def plain_codec(advice: str) -> Codec:

@@ -60,10 +60,16 @@ def list_codec(cls: Any, item: Codec) -> Codec:
     dump_each, load_each = _each(item.as_is, item.convert), _each(item.as_is, item.restore)
     in_order = cls in (list, tuple)
 
+    def dump_all(values: list[Any]) -> list[Any]:
+        if item.convert_many is not None:
+            with suppress(WrongTypeError):
+                return item.convert_many(values)
+        return dump_each(values)
+
     def convert(value: Any) -> list[Any]:
         if type(value) is not cls:
             raise WrongTypeError(value, wanted)
-        items = dump_each(value if cls is list else list(value))
+        items = dump_all(value if cls is list else list(value))
         return items if in_order else in_fixed_order(items)
 
     def restore(stored: Any) -> Any:

@@ -19,14 +19,17 @@ A step or a task may also return two kinds of model that are refused as a task's
 
 import json
 from contextlib import suppress
+from functools import partial
+from itertools import batched
 from typing import Any, Final
 
 from dura.base.clock import unfrozen
 from dura.errors import shown
 from dura.values.codecs.codec import DICT, JSON, Codec, Schema, WrongTypeError, is_lenient
 from dura.values.codecs.numpy_scalars import native
+from dura.values.codecs.pydantic_columns import ColumnComparison
 from dura.values.codecs.pydantic_round_trip import Comparison, LostError, corrected, counts_as, origin_of
-from dura.values.stored_json import split_note, with_note
+from dura.values.stored_json import Note, ascii_json, split_note, with_note
 
 _SPELLINGS: Final = (
     {"by_alias": True},
@@ -37,6 +40,9 @@ _SPELLINGS: Final = (
 
 _UNCHECKED: Final = "unchecked"
 """The key in a value's note that marks an API client's reply which fails its own validation."""
+
+_MAX_BATCH_ITEMS: Final = 200
+"""How many items of a list are compared together. Their copies are in memory at the same time."""
 
 
 def pydantic_codec(cls: Any, wanted: str) -> Codec:
@@ -64,15 +70,32 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
             problems[0].advice = f"Create the value with its type arguments: `{wanted}(...)`."
         raise problems[0]
 
+    def convert_many(values: list[Any]) -> list[Any]:
+        batches = batched(values, _MAX_BATCH_ITEMS, strict=False)
+        return [stored for batch in batches for stored in written_together(list(batch))]
+
+    def written_together(values: list[Any]) -> list[Any]:
+        """Do what `written` does with the first spelling, but compare all values at once."""
+        if any(type(value) is not cls for value in values):
+            raise WrongTypeError(values, wanted)
+        stored = [write(value, _SPELLINGS[0]) for value in values]
+        backs = [read(each, unchecked=False) for each in stored]
+        comparison = ColumnComparison()
+        with suppress(LostError):
+            notes = comparison.notes(values, backs)
+            for place, note in notes.items():
+                backs[place] = corrected(backs[place], note)
+                stored[place] = with_note(stored[place], note)
+            if (
+                all(type(back) is cls for back in backs)
+                and not (notes and comparison.notes(values, backs))
+                and not (comparison.has_opaque_parts and backs != values)
+            ):
+                return stored
+        raise WrongTypeError(values, wanted)
+
     def written(value: Any, spelling: dict[str, Any], *, unchecked: bool = False) -> Any:
-        try:
-            stored = adapter.serializer.to_python(
-                value, mode="json", round_trip=True, warnings=False, fallback=_known, **spelling
-            )
-        except Exception as error:
-            raise WrongTypeError(
-                value, f"{wanted} that pydantic can write as JSON ({shown(error)})"
-            ) from error
+        stored = write(value, spelling)
         try:
             back = read(stored, unchecked=unchecked)
         except WrongTypeError as problem:
@@ -81,10 +104,11 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
         if not counts_as(unfrozen(type(value)), unfrozen(type(back))):
             raise _lost(value, wanted, "")
         comparison = Comparison()
+        compare = partial(_note_by_columns, comparison) if spelling is _SPELLINGS[0] else comparison.note
         try:
-            note = comparison.note(value, back)
+            note = compare(value, back)
             back = corrected(back, note)
-            is_same = not note or not comparison.note(value, back)
+            is_same = not note or not compare(value, back)
         except LostError as lost:
             raise _lost(value, wanted, "".join(reversed(lost.path)), lost.advice) from None
         if (
@@ -95,10 +119,22 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
             raise _lost(value, wanted, "")
         return with_note(stored, note | {_UNCHECKED: True} if unchecked else note)
 
+    def write(value: Any, spelling: dict[str, Any]) -> Any:
+        try:
+            return adapter.serializer.to_python(
+                value, mode="json", round_trip=True, warnings=False, fallback=_known, **spelling
+            )
+        except Exception as error:
+            raise WrongTypeError(
+                value, f"{wanted} that pydantic can write as JSON ({shown(error)})"
+            ) from error
+
     def read(stored: Any, *, unchecked: bool) -> Any:
         try:
-            text = json.dumps(stored, allow_nan=False)
-            return cls.model_construct(**json.loads(text)) if unchecked else adapter.validate_json(text)
+            text = ascii_json(stored)
+            if unchecked:
+                return cls.model_construct(**json.loads(text))
+            return adapter.validator.validate_json(text)
         except RecursionError:
             raise
         except Exception as error:
@@ -111,9 +147,11 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
 
     is_dict = isinstance(cls, type) and issubclass(cls, BaseModel) and not issubclass(cls, RootModel)
     name = wanted if hasattr(cls, "__pydantic_fields__") or hasattr(cls, "model_fields") else None
-    return Codec(
+    codec = Codec(
         wanted, DICT if is_dict else JSON, convert, restore, lambda: _schema(adapter), class_name=name
     )
+    codec.convert_many = convert_many
+    return codec
 
 
 def outline_of(cls: Any) -> Schema:
@@ -143,6 +181,17 @@ def outline_of(cls: Any) -> Schema:
             name: scalar for name, kind in fields.items() if kind in ("bool", "int", "float", "str")
         },
     }
+
+
+def _note_by_columns(comparison: Comparison, value: Any, back: Any) -> Note:
+    """Return `comparison.note(value, back)`, but faster if the value contains long lists."""
+    by_columns = ColumnComparison()
+    try:
+        notes = by_columns.notes([value], [back])
+    except LostError:
+        return comparison.note(value, back)
+    comparison.has_opaque_parts |= by_columns.has_opaque_parts
+    return notes.get(0, {})
 
 
 def _is_of_sdk(cls: Any) -> bool:

@@ -85,6 +85,11 @@ def counts_as(kind: type, other: type) -> bool:
     return kind is other or (is_lenient.get() and origin_of(kind) is origin_of(other))
 
 
+def is_model(value: Any) -> bool:
+    """Return whether a value is a pydantic model."""
+    return sys.modules["pydantic"].BaseModel in type(value).__mro__
+
+
 class Comparison:
     """Compares a value with the copy that was read back from its JSON."""
 
@@ -143,7 +148,7 @@ class Comparison:
             return {}
         self._entered.add(id(value))
         note, loaded = {}, _fields(back) or {}
-        if _is_model(value):
+        if is_model(value):
             _check_relationships(value)
             if value.model_fields_set != back.model_fields_set:
                 note["set"] = sorted(value.model_fields_set)
@@ -213,10 +218,10 @@ def corrected(back: Any, note: Note) -> Any:
 
     Corrections that no longer fit, because a class has changed, are ignored.
     """
-    if note:
-        with suppress(ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
-            return _corrected(back, note)
-    return back
+    try:
+        return _corrected(back, note) if note else back
+    except ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
+        return back
 
 
 def _corrected(back: Any, note: Note) -> Any:
@@ -255,7 +260,7 @@ def _corrected(back: Any, note: Note) -> Any:
 def _correct_object(back: Any, fields: dict[str, Any], note: Note) -> None:
     if "set" in note:
         object.__setattr__(back, "__pydantic_fields_set__", set(note["set"]) & fields.keys())
-    for name in note.get("in", {}).keys() & fields.keys():
+    for name in filter(fields.__contains__, note.get("in", ())):
         item = corrected(fields[name], note["in"][name])
         holder = next((each for each in _holders(back) if name in each), None)
         if holder is None:
@@ -269,8 +274,10 @@ def _fields(value: Any) -> dict[str, Any] | None:
 
     The result is None for other values.
     """
-    if _is_model(value):
-        own = {name: item for name, item in vars(value).items() if name in type(value).model_fields}
+    if is_model(value):
+        own, declared = vars(value), type(value).__pydantic_fields__
+        if not own.keys() <= declared.keys():
+            own = {name: item for name, item in own.items() if name in declared}
         return own | (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
     if dataclasses.is_dataclass(type(value)):
         return {field.name: getattr(value, field.name, _ABSENT) for field in dataclasses.fields(value)}
@@ -286,7 +293,7 @@ def _check_relationships(row: Any) -> None:
     names = vars(cls).get("__sqlmodel_relationships__") or ()
     for name in names:
         related = vars(row).get(name)
-        if related is not None and (_is_model(related) or related):
+        if related is not None and (is_model(related) or related):
             lost = LostError()
             lost.path.append(f".{name}")
             lost.advice = (
@@ -303,14 +310,10 @@ def _check_relationships(row: Any) -> None:
         )
 
 
-def _is_model(value: Any) -> bool:
-    return sys.modules["pydantic"].BaseModel in type(value).__mro__
-
-
 def _holders(value: Any) -> list[dict[str, Any]]:
     return (
         [value.__pydantic_extra__ or {}, value.__pydantic_private__ or {}, vars(value)]
-        if _is_model(value)
+        if is_model(value)
         else []
     )
 
