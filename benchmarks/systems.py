@@ -47,12 +47,12 @@ class System:
         return replace(self, id=f"{self.id}-{commit}", title=f"dura at {commit}", commit=commit)
 
 
-_PSYCOPG: Final = "psycopg[binary]==3.3.10"
-_HUEY: Final = "3.5.5"
+_PSYCOPG: Final = "psycopg[binary]==3.3.11"
+_HUEY: Final = "3.6.3"
 _POTATOQ: Final = "26.1a8"
 _DBOS: Final = "3.9.0"
 _ABSURD: Final = "0.5.1"
-_PGQUEUER: Final = "1.6.0"
+_PGQUEUER: Final = "2.5.0"
 _RESTATE: Final = "1.8.1"
 _TEMPORAL: Final = "1.31.0"
 
@@ -63,7 +63,7 @@ APP: Final = replace(ENGINE, id="app", adapter="dura_app")
 ENGINE_ON_SERVER: Final = replace(ENGINE, id="engine-postgres", pace=6_000, on_server=True)
 APP_ON_SERVER: Final = replace(APP, id="app-postgres", pace=6_000, on_server=True)
 WEB: Final = replace(
-    APP, id="web", requirements=(*APP.requirements, "fastapi==0.168.1", "uvicorn==0.58.0", "uvloop==0.24.0")
+    APP, id="web", requirements=(*APP.requirements, "fastapi==0.172.0", "uvicorn==0.59.1", "uvloop==0.24.0")
 )
 
 RELEASE: Final = System(
@@ -76,7 +76,7 @@ DBOS: Final = System(
     f"DBOS {_DBOS}, no WAL (default)",
     "dbos",
     600,
-    (f"dbos=={_DBOS}", "sqlalchemy==2.1.10", "pysqlite3==0.6.1", _PSYCOPG),
+    (f"dbos=={_DBOS}", "sqlalchemy==2.1.11", "pysqlite3==0.6.2", _PSYCOPG),
     journal="delete",
 )
 DBOS_WAL: Final = replace(DBOS, id="dbos-wal", title=f"DBOS {_DBOS}, WAL", adapter="dbos_wal", journal="wal")
@@ -136,7 +136,7 @@ RESTATE: Final = System(
     f"Restate {_RESTATE}",
     "restate",
     1_000,
-    ("restate-sdk==1.5.5", "granian==2.8.10", "aiohttp==3.14.5", "uvloop==0.24.0"),
+    ("restate-sdk==1.5.5", "granian==3.0.0", "aiohttp==3.14.5", "uvloop==0.24.0"),
     program=Program("restate-server", _RESTATE, f"@restatedev/restate-server@{_RESTATE} from npm"),
 )
 TEMPORAL: Final = System(
@@ -144,6 +144,6 @@ TEMPORAL: Final = System(
     f"Temporal {_TEMPORAL}, dev server",
     "temporal",
     100,
-    ("temporalio==1.38.0", "uvloop==0.24.0"),
+    ("temporalio==1.39.0", "uvloop==0.24.0"),
     program=Program("temporal", _TEMPORAL, "temporalio-cli=1.7.0 from conda-forge"),
 )
