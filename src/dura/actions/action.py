@@ -15,13 +15,13 @@ from typing import Any, ClassVar, Final, Literal
 from dura.base.clock import to_text
 from dura.base.states import State
 from dura.errors import ActionRefused, EngineError
-from dura.monitor.format.cells import state_word
-from dura.monitor.format.json_output import escaped
 from dura.parsing.durations import exact_duration
-from dura.records import BulkAction, Emitted, Question, RegisteredTask, SentMessage, TaskRef, TaskRow
 from dura.values.stored_json import with_deep_stack
 lazy from dura.db.backend import Backend
 lazy from dura.engine import DurableEngine
+lazy from dura.monitor.format.cells import state_word
+lazy from dura.monitor.format.json_output import escaped
+lazy from dura.records import BulkAction, Emitted, Question, RegisteredTask, SentMessage, TaskRef, TaskRow
 lazy from dura.records.action_previews import Plan
 
 type Claims = Literal["never", "if named", "always"]
@@ -33,6 +33,10 @@ to the token that the lookup found.
 
 type By = str | BulkAction
 """The actor for the audit: a person's name, or the bulk action that a request belongs to."""
+
+# A dataclass evaluates its annotations, but not these aliases. So `dura emit` need not load the monitor's records.
+type _Question = Question
+type _RegisteredTask = RegisteredTask
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +71,7 @@ class Target:
     paused: bool = False
     """Whether the queue or the schedule is paused."""
     sleep_cause: str | None = None
-    question: Question | None = None
+    question: _Question | None = None
     """The question that the task asks with `ctx.ask`, if the row shows one."""
     undo_question: str | None = None
     """The name of the event that answers "resume or undo?", or None if the task is not asking that."""
@@ -81,7 +85,7 @@ class Target:
     """Whether the process of the task's worker is known to have died."""
     is_outdated: bool = False
     """Whether the task's job was started again by another task; see `Activity.is_outdated`."""
-    registered: RegisteredTask | None = None
+    registered: _RegisteredTask | None = None
     """What the workers have registered about the task to be spawned, or None if no worker knows it."""
     acknowledged: bool = False
     """Whether the task has failed and an operator has acknowledged the failure."""

@@ -9,13 +9,13 @@ from dura.base.clock import system_clock
 from dura.base.text.argument_parser import converter
 from dura.cli.output import note
 from dura.errors import InvalidFilter
-from dura.filters import parse
-from dura.filters.formatter import marked
-from dura.monitor.lists.tasks.tasks import AGE_ORDERS
-from dura.parsing.datetimes import parse_moment
 from dura.parsing.durations import parse_duration
 from dura.parsing.numbers import parse_integer, parse_size
-from dura.records import TASK_SORTS, Condition
+lazy from dura.filters import parse
+lazy from dura.filters.formatter import marked
+lazy from dura.monitor.lists.tasks.tasks import AGE_ORDERS
+lazy from dura.parsing.datetimes import parse_moment
+lazy from dura.records import TASK_SORTS, Condition
 
 _LARGEST_COUNT: Final = 999_999_999
 

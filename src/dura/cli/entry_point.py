@@ -1,9 +1,12 @@
 """The entry point of `dura`: runs a command, and turns each error into a short message and an exit code."""
 
+import atexit
+import gc
 import logging
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 lazy from difflib import get_close_matches
 lazy from importlib.metadata import PackageNotFoundError, version
 lazy from importlib.resources import files
@@ -11,11 +14,14 @@ lazy from importlib.resources import files
 from dura.base.store_address import without_password
 from dura.base.system.files.std_streams import prepare_streams
 from dura.base.text.argument_parser import abandon_result, without_passwords
-from dura.cli.command import Command, CommandFailed, Exit
+from dura.cli.command import CONTENTS, Command, CommandFailed, Exit, Group
 from dura.cli.commands import COMMANDS, overall_help
 from dura.cli.output import complain, say
 from dura.errors import EngineError, InvalidValue, StoreError
 lazy from dura.cli.commands.status import unknown_on_error
+
+_YOUNG_OBJECTS: Final = 200_000
+"""How many new objects start a garbage collection. A command's modules have fewer, and all of them stay alive."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -69,9 +75,13 @@ def _run(argv: list[str], *, ends_process: bool) -> int:
     if first == "--version":
         say(f"dura {_version()}")
         return Exit.DONE
-    command = COMMANDS.get(first)
-    if command is None:
+    if first not in CONTENTS:
         raise CommandFailed(f"there is no command {first!r}; {_command_advice(first)}", Exit.USAGE)
+    if ends_process and CONTENTS[first].group is not Group.RUN:
+        # Collections would take a fifth of a short command's time. An application keeps Python's settings.
+        gc.set_threshold(_YOUNG_OBJECTS)
+        atexit.register(gc.freeze)
+    command = COMMANDS[first]
     if first != "status":
         return _run_command(command, argv[1:], ends_process=ends_process)
     with unknown_on_error(argv):

@@ -10,9 +10,9 @@ from dura.base.system.files.user_files import decode_text, open_input, read_some
 from dura.base.system.processes.processes import is_windows_shell
 from dura.base.text.shell_quoting import quoted
 from dura.cli.command import CommandFailed, Exit
-from dura.redaction import MARK, holds_mark
 from dura.values.json_text import InvalidJson
 lazy from dura.actions.parameters import read_parameters
+lazy from dura.redaction import MARK, holds_mark
 
 LARGEST: Final = 64 * 2**20
 """Maximum size of one value, in bytes."""

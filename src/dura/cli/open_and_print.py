@@ -20,21 +20,17 @@ from dura.cli.command import CommandFailed, Exit
 from dura.cli.output import note, say
 from dura.db.concurrency.lock_timeout import CONFIRM_SECONDS
 from dura.errors import StoreError
-from dura.monitor import Monitor
-from dura.monitor.format.format_values import is_cut, json_lines
-from dura.monitor.format.json_output import escaped, list_document, written
-from dura.monitor.format.table import Table
-from dura.monitor.lists.tasks.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
-from dura.records import Snapshot, TaskDetail, TaskQuery, TaskRow, Want
-from dura.redaction import MARK, Redaction
 lazy from dura.actions.perform import write_objection
+lazy from dura.cli.complete_monitor import CompleteMonitor
 lazy from dura.engine import DurableEngine
+lazy from dura.monitor import Monitor
+lazy from dura.monitor.format.format_values import is_cut, json_lines
+lazy from dura.monitor.format.json_output import escaped, list_document, written
 lazy from dura.monitor.format.print_tables import Page
-
-
-class _CompleteMonitor(Monitor):
-    def snapshot(self, want: Want = Want()) -> Snapshot:  # noqa: B008 - it is frozen
-        return super().snapshot(replace(want, complete=True))
+lazy from dura.monitor.format.table import Table
+lazy from dura.monitor.lists.tasks.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
+lazy from dura.records import Snapshot, TaskDetail, TaskQuery, TaskRow, Want
+lazy from dura.redaction import MARK, Redaction
 
 
 def open_monitor(args: Namespace, *, complete: bool = True) -> Monitor:
@@ -44,7 +40,7 @@ def open_monitor(args: Namespace, *, complete: bool = True) -> Monitor:
     they read.
     """
     reveal = getattr(args, "reveal", False)
-    kind = _CompleteMonitor if complete else Monitor
+    kind = CompleteMonitor if complete else Monitor
     return kind(args.address, redaction=None if reveal else Redaction.from_environment())
 
 
@@ -83,6 +79,9 @@ _PAGE: Final = 1_000
 
 _CLAIM: Final = re.compile(r"(?s)(?P<run>.+)@(?P<token>\d{1,18})[^\w@]*")
 
+type _TaskRow = TaskRow
+"""Unlike a plain annotation, an alias does not load the monitor's records when a dataclass is defined."""
+
 
 class Finder(Protocol):
     """The part of `Monitor` that `find_task` needs."""
@@ -99,7 +98,7 @@ class Finder(Protocol):
 class Found:
     """The task that a command-line argument named, with the run and the claim token that it named, if any."""
 
-    task: TaskRow
+    task: _TaskRow
     run_id: str
     """The run to act on: the one that was named, or the task's latest."""
     claim_token: int | None = None

@@ -12,14 +12,9 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
-from dura.actions.acknowledge import Acknowledge
 from dura.actions.action import Claims, Outcome, Request, Target
-from dura.actions.cancel import Cancel
 from dura.actions.event_actions import Answer
-from dura.actions.extend_lease import Extend
 from dura.actions.perform import perform, perform_all, preview_or_refusal
-from dura.actions.requeue import Requeue
-from dura.actions.task_actions import Reschedule
 from dura.actions.task_request import PlannedRequest
 from dura.base.clock import to_text
 from dura.base.states import State
@@ -39,29 +34,38 @@ from dura.cli.open_and_print import (
 )
 from dura.cli.output import ask, complain, first_lines, note, progress, say
 from dura.errors import ActionRefused, StoreError
-from dura.monitor import Monitor
-from dura.monitor.discrepancies import requeue_commands
 from dura.parsing.numbers import is_boolean, parse_boolean
-from dura.records import TaskQuery, TaskRow
+lazy from dura.actions.acknowledge import Acknowledge
+lazy from dura.actions.cancel import Cancel
+lazy from dura.actions.extend_lease import Extend
+lazy from dura.actions.requeue import Requeue
+lazy from dura.actions.task_actions import Reschedule
 lazy from dura.engine import DurableEngine
+lazy from dura.monitor import Monitor
 lazy from dura.monitor.describe_preview import sentences
+lazy from dura.monitor.discrepancies import requeue_commands
+lazy from dura.records import TaskQuery, TaskRow
 lazy from dura.records.action_previews import Plan
 lazy from dura.store.operators.requeue_checks import not_allowed
+
+# A dataclass evaluates its annotations, but not these aliases. So `dura emit` need not load the monitor's records.
+type _Query = TaskQuery
+type _OfTask[T] = Callable[[TaskRow], T]
 
 
 @dataclass(frozen=True, slots=True)
 class Matching:
     """A selection of tasks for a bulk action: those that match `query` and for which `applies` is true."""
 
-    query: TaskQuery
-    applies: Callable[[TaskRow], bool]
+    query: _Query
+    applies: _OfTask[bool]
     about: str
     """A phrase that describes the selection after `3 tasks`, such as `that match name:x`, for the audit log."""
-    options: Callable[[TaskRow], dict[str, Any]] = lambda _: {}
+    options: _OfTask[dict[str, Any]] = lambda _: {}
     """Returns the request's fields that differ from task to task."""
     skips_outdated: bool = False
     """Whether to skip, with a note, tasks whose idempotency key now belongs to a newer task."""
-    also: TaskQuery | None = None
+    also: _Query | None = None
     """A second query, whose tasks are selected too."""
 
 

@@ -20,7 +20,6 @@ from dura.base.text.case_folding import Letter, expression, readings
 from dura.db.read_transaction import LAST_ROWID, ReadTransaction
 from dura.db.tables.task_counters import IS_REPLACED
 from dura.errors import InvalidValue
-from dura.filters.param_match import Member, visible_members
 from dura.monitor.repair_sql import NEEDS_REPAIR
 from dura.records import Condition, KnownWords
 from dura.records.constants import NOT_STEPS
@@ -34,6 +33,7 @@ from dura.store.statistics.backlog_queries import latest_failures
 from dura.store.steps.checkpoint_rows import has_kind
 from dura.store.waits.wake_runs import IS_STEP_WAIT, SEVERAL_EVENTS, WAKE_KIND, WAKE_SUBJECT
 from dura.values.stored_json import encode
+lazy from dura.filters.param_match import Member, visible_members
 
 _MAX_VALUE_CHARS: Final = 1_000
 """Maximum length of a value in a filter condition, in characters."""

@@ -16,12 +16,12 @@ from dura.db.read_transaction import ReadTransaction, StoreReader
 from dura.db.sqlite.guards.disk_space import low_disk
 from dura.db.sqlite.monitor_reader import FileReader
 from dura.errors import InvalidValue, shown
-from dura.monitor.lists.tasks.filter_and_page import find_tasks
 from dura.monitor.snapshot import Memory, snapshot
 from dura.records import Snapshot, TaskRow, Want
 from dura.records.monitor.queries import check_types
 from dura.records.monitor.redact_records import redacted
 from dura.redaction import Redaction
+lazy from dura.monitor.lists.tasks.filter_and_page import find_tasks
 
 _JUST_THE_COUNTS: Final = Want()
 

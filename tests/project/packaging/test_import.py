@@ -185,6 +185,25 @@ def test_a_spawn_loads_nothing_that_only_pools_operators_or_the_monitor_need(
     assert len(modules_in("dura", loaded)) <= MOST_MODULES_OF_A_SPAWN
 
 
+@pytest.mark.parametrize(
+    ("words", "not_needed"),
+    [
+        (["emit", "paid"], {"monitor", "records.monitor.list_rows", "filters", "actions.requeue"}),
+        (["tasks"], {"engine", "actions", "monitor.task.explain", "monitor.problems.collect"}),
+        (["status"], {"engine", "actions", "monitor.task.explain", "filters", "timing"}),
+    ],
+)
+def test_a_command_loads_only_what_it_needs(tmp_path: Path, words: list[str], not_needed: set[str]) -> None:
+    path = str(tmp_path / "store.db")
+    dura.DurableEngine(path).close()
+    words = [words[0], path, *words[1:]]
+    program = (
+        "import contextlib, os; from dura.cli import main\n"
+        f"with contextlib.redirect_stdout(open(os.devnull, 'w')): assert main({words!r}) == 0"
+    )
+    assert not not_needed & modules_in("dura", loaded_by(program, with_packages=True))
+
+
 def test_threads_can_make_their_first_calls_at_the_same_time(tmp_path: Path) -> None:
     """Each call loads modules, and none of them may meet another thread's unfinished import."""
     program = f"""

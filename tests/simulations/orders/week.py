@@ -190,7 +190,7 @@ class _Operator:
             patch.multiple(
                 open_and_print,
                 Monitor=timed(open_and_print.Monitor),
-                _CompleteMonitor=timed(open_and_print._CompleteMonitor),
+                CompleteMonitor=timed(open_and_print.CompleteMonitor),
             ),
             patch("dura.cli.run_action.is_terminal", lambda _: True),
             patch("dura.cli.run_action.ask", lambda _: _confirm(screen.getvalue())),

@@ -38,22 +38,31 @@ from dura.cli.open_and_print import (
 from dura.cli.output import first_lines, note, say, show_progress
 from dura.cli.run_action import Matching, act, act_on_tasks, confirmed, report
 from dura.errors import ActionRefused, InvalidValue, StoreBusy, StoreError
-from dura.filters import to_line
-from dura.monitor import Monitor
-from dura.monitor.format.cells import plain, state_word
-from dura.monitor.format.format_values import details, json_lines
-from dura.monitor.format.json_output import document
-from dura.monitor.lists.tasks.events_and_approvals import EVENTS, QUESTIONS, heading, wanted
-from dura.monitor.task.conversation import Transcript, awaited_lines, awaited_topics, likely_topics
-from dura.monitor.task.explain import doubt_advice
 from dura.parsing.durations import duration
-from dura.records import Condition, MessageState, Question, SentMessage, Snapshot, TaskDetail, TaskQuery, Want
-from dura.redaction import MARK, holds_mark
-from dura.values.parse_typed_input import read_answer
+lazy from dura.filters import to_line
+lazy from dura.monitor import Monitor
 lazy from dura.monitor.describe_preview import sentences
+lazy from dura.monitor.format.cells import plain, state_word
+lazy from dura.monitor.format.format_values import details, json_lines
+lazy from dura.monitor.format.json_output import document
 lazy from dura.monitor.format.print_tables import end_of_line
+lazy from dura.monitor.lists.tasks.events_and_approvals import EVENTS, QUESTIONS, heading, wanted
+lazy from dura.monitor.task.conversation import Transcript, awaited_lines, awaited_topics, likely_topics
+lazy from dura.monitor.task.explain import doubt_advice
+lazy from dura.records import (
+    Condition,
+    MessageState,
+    Question,
+    SentMessage,
+    Snapshot,
+    TaskDetail,
+    TaskQuery,
+    Want,
+)
+lazy from dura.redaction import MARK, holds_mark
 lazy from dura.store.operators.action_preview import plan_again
 lazy from dura.store.queries.read_only_backend import ReadOnlyDatabase
+lazy from dura.values.parse_typed_input import read_answer
 
 
 def _events_arguments(parser: ArgumentParser) -> None:
@@ -136,7 +145,7 @@ def emit(args: Namespace) -> Exit:
             "the tasks last ran.",
             Exit.USAGE,
         )
-    code = report(args, outcome, document(emitted))
+    code = report(args, outcome, document(emitted) if args.json else None)
     for line in () if args.json else first_lines(emitted.woken):
         say(line)
     return code

@@ -15,8 +15,6 @@ from dura.base.clock import to_text
 from dura.base.reserved_names import AUDIT_NAMESPACE
 from dura.base.states import State
 from dura.monitor.format.cells import plain
-from dura.monitor.problems.collect import problems
-from dura.monitor.problems.problem import Problem
 from dura.records import (
     Approval,
     AttemptRow,
@@ -48,6 +46,8 @@ from dura.records import (
 )
 from dura.records.monitor.task_detail import AwaitedTask
 from dura.values.json_text import Stored, embedded, to_json
+lazy from dura.monitor.problems.collect import problems
+lazy from dura.monitor.problems.problem import Problem
 
 _STORED: Final[dict[type, frozenset[str]]] = {
     Approval: frozenset({"params"}),

@@ -28,7 +28,6 @@ from dura.monitor.problems.problem import (
     seconds_since,
     text_filter,
 )
-from dura.monitor.task import explain
 from dura.parsing.durations import duration
 from dura.records import Cause, CountRow, FailingTasks, Holdup, PoolRow, Reason, Snapshot, Symptom
 from dura.records.monitor.pools import living
@@ -36,6 +35,7 @@ from dura.store.statistics.anomaly_rules import ENOUGH, Evidence, judge, judgeme
 from dura.store.statistics.backlog_queries import ends, presents
 from dura.store.statistics.baseline import Usual
 from dura.store.statistics.time_series import HOUR, MINUTE, Period, text_at
+lazy from dura.monitor.task import explain
 
 # --- reading ------------------------------------------------------------------------------------------------
 

@@ -51,7 +51,6 @@ from dura.monitor.problems.problem import (
 )
 from dura.monitor.problems.unsettled_effects import unsettled_holdups, unsettled_problem
 from dura.monitor.problems.worker_problems import fate
-from dura.monitor.task import explain
 from dura.monitor.task.diagnose_running import TROUBLE, Surroundings, Wait
 from dura.monitor.task.wait_graph import LiveTasks, Node, chain, with_unread
 from dura.parsing.durations import duration
@@ -60,6 +59,7 @@ from dura.records.monitor.list_rows import strangers
 from dura.records.monitor.pools import living
 from dura.records.monitor.wait_reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.store.queries.decode_rows import LAST_CHARACTER, grouped, moment_of
+lazy from dura.monitor.task import explain
 
 # --- reading ------------------------------------------------------------------------------------------------
 

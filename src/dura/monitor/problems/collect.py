@@ -44,12 +44,12 @@ from dura.monitor.problems.worker_problems import (
     with_patience,
 )
 from dura.monitor.store_summary import settled
-from dura.monitor.task.explain import unnamed, where
 from dura.parsing.durations import duration
 from dura.records import Cause, CountRow, Snapshot, StepRetry, Want
 from dura.records.constants import ERROR_TOTALS, LOST_SECONDS, MAX_LOST_PROCESSES
 from dura.records.monitor.pools import BLOCKED_SECONDS, living, lost_lately
 from dura.store.queries.decode_rows import moment_of
+lazy from dura.monitor.task.explain import unnamed, where
 
 QUESTIONS: Final = 50
 """Maximum number of open questions that are loaded for the verdict."""

@@ -17,7 +17,6 @@ from dura.db.read_transaction import ReadTransaction
 from dura.monitor.format.cells import plain
 from dura.monitor.format.format_values import ago, countdown, worker_name
 from dura.monitor.lists.store.pools import renewing_workers
-from dura.monitor.lists.tasks.leases_and_sleepers import leases
 from dura.monitor.problems.problem import (
     MORE_WORKERS,
     Kind,
@@ -27,12 +26,13 @@ from dura.monitor.problems.problem import (
     field_filter,
     seconds_since,
 )
-from dura.monitor.task import explain
 from dura.parsing.durations import DEFAULT_LEASE_SECONDS
 from dura.records import Lease, Snapshot
 from dura.records.monitor.pools import StaleRun
 from dura.records.monitor.wait_reasons import LATE_SECONDS
 from dura.store.queries.decode_rows import moment_of, object_of
+lazy from dura.monitor.lists.tasks.leases_and_sleepers import leases
+lazy from dura.monitor.task import explain
 
 # --- reading ------------------------------------------------------------------------------------------------
 

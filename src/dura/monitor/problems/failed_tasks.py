@@ -22,15 +22,12 @@ from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.db.tables.task_counters import ERROR, MESSAGE
-from dura.filters import to_line
 from dura.monitor.format.cells import plain
 from dura.monitor.format.format_values import ago
 from dura.monitor.lists.store.schedules import schedules_named
 from dura.monitor.lists.tasks.failures import brief_error, group_key, main_error, summary
 from dura.monitor.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, some
 from dura.monitor.repair_sql import FAILED_WITH_IT, HANDLED, PARENT_ACKNOWLEDGED
-from dura.monitor.task import explain
-from dura.monitor.task.error import HAD_FAILED, raised_at
 from dura.records import Condition, OpenFailures, Snapshot, TasksWithDiscrepancy
 from dura.records.discrepancy_kinds import DiscrepancyKind, words_of
 from dura.records.monitor.task_detail import ResumableTasks
@@ -41,6 +38,9 @@ from dura.store.statistics.baseline import series_of
 from dura.store.statistics.time_series import DAY, HOURS_KEPT, Period
 from dura.store.steps.failure_reasons import Origin
 from dura.store.undo.descendants import undone_ancestors
+lazy from dura.filters import to_line
+lazy from dura.monitor.task import explain
+lazy from dura.monitor.task.error import HAD_FAILED, raised_at
 
 # --- reading ------------------------------------------------------------------------------------------------
 

@@ -17,7 +17,6 @@ from dura.monitor.format.format_values import ago, one_line, successor, worker_p
 from dura.monitor.lists.store.pools import task_origins
 from dura.monitor.lists.store.throughput import error_of
 from dura.monitor.problems.problem import Kind, Problem, Severity, bound, seconds_since, text_filter, worst
-from dura.monitor.task import explain
 from dura.records import Cause, LostRun, PoolRow, Snapshot, WorkerRow
 from dura.records.constants import MAX_LOST_PROCESSES
 from dura.records.monitor.list_rows import strangers
@@ -34,6 +33,7 @@ from dura.store.claims.pool_registry import SILENT_SECONDS
 from dura.store.queries.decode_rows import json_of, moment_of
 from dura.store.statistics.backlog_queries import latest_failures, latest_tasks
 from dura.store.statistics.time_series import HOUR
+lazy from dura.monitor.task import explain
 
 # --- reading ------------------------------------------------------------------------------------------------
 

@@ -28,7 +28,6 @@ from dura.monitor.lists.tasks.describe_wait import (
     with_waiting_count,
 )
 from dura.monitor.lists.tasks.leases_and_sleepers import leases, leases_to_judge
-from dura.monitor.task.conversation import unread_by_topic
 from dura.monitor.task.diagnose_running import (
     SLOW_SECONDS,
     TROUBLE,
@@ -39,12 +38,13 @@ from dura.monitor.task.diagnose_running import (
     cancelled_holders,
     rank,
 )
-from dura.monitor.task.steps import supervised_calls
 from dura.records import Cause, Condition, Reason, StepRetry
 from dura.store.queries.decode_rows import by_column, json_of, moment_of
 from dura.store.undo.descendants import undone_ancestors
 from dura.store.undo.undo_question import doubted_steps_in
 from dura.store.waits.wake_runs import IS_STEP_WAIT
+lazy from dura.monitor.task.conversation import unread_by_topic
+lazy from dura.monitor.task.steps import supervised_calls
 
 _CHILDREN_OF_ONE: Final = 200
 

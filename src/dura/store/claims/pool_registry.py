@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 from dura.base.clock import add_seconds
 from dura.base.states import State
-from dura.db.backend import Backend
 from dura.db.concurrency.pool_ids import pool_number, presence_by_id
 from dura.db.connection import Connection
 from dura.db.damaged_values import fetch
@@ -24,6 +23,7 @@ from dura.errors import UNREADABLE, raised_by_dura
 from dura.records import ClaimedTask
 from dura.records.constants import LOST_SECONDS, MAX_LOST_PROCESSES
 from dura.values.stored_json import decode
+lazy from dura.db.backend import Backend
 
 HEARTBEAT_SECONDS: Final = 30.0
 """Seconds between updates of `seen_at` by a pool that has no liveness lock."""

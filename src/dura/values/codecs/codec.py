@@ -15,9 +15,9 @@ from typing import Any, Final
 
 from dura.errors import NotStorable, Unfit, shown
 from dura.values.codecs.numpy_scalars import as_base, native, native_type, natives
-from dura.values.codecs.stand_ins import StandIns
 from dura.values.stored_json import OutOfBoundsError, check_bounds, is_small_json, with_deep_stack
 lazy from dura.redaction import Redaction
+lazy from dura.values.codecs.stand_ins import StandIns
 
 type Convert = Callable[[Any], Any]
 type Schema = dict[str, Any]

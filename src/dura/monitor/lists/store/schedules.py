@@ -24,7 +24,7 @@ from dura.records.monitor.list_rows import OVERDUE_SECONDS
 from dura.records.monitor.pools import living
 from dura.store.queries.decode_rows import distinct, field_of, json_of, moment_of
 from dura.store.queries.engine_queries import UNACKNOWLEDGED, is_undone
-from dura.timing import Cron, Every, next_times
+lazy from dura.timing import Cron, Every, next_times
 
 # --- reading ------------------------------------------------------------------------------------------------
 

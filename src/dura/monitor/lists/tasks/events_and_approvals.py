@@ -53,7 +53,7 @@ from dura.store.queries.decode_rows import (
     record,
     shortened,
 )
-from dura.store.waits.events import EXPECTED_FORMS
+lazy from dura.store.waits.events import EXPECTED_FORMS
 lazy from dura.values.json_schema import describe
 
 # --- reading ------------------------------------------------------------------------------------------------
