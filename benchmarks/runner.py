@@ -91,7 +91,7 @@ class Runner:
     @contextmanager
     def _server(self, row: Row) -> Iterator[tuple[str, str]]:
         """Run the PostgreSQL of the tests, with durable commits. Gives its address and a description."""
-        from tests.postgres.server import LocalServer, programs  # Only these rows need psycopg here.
+        from tests.support.postgres.server import LocalServer, programs  # Only these rows need psycopg.
 
         version = subprocess.check_output([programs() / "postgres", "--version"], text=True).split()[2]
         with LocalServer(

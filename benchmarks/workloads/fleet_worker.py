@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
-from tests.postgres.proxy import Proxy
+from tests.support.postgres.proxy import Proxy
 
 from benchmarks.server_store import ServerStore
 from benchmarks.tally import Tally
