@@ -163,8 +163,14 @@ def _published_lines(rows: dict[str, RowResult]) -> list[Comparison]:
     return [
         line
         for name, row in rows.items()
-        for line in _comparisons(ROWS[name], row, ROWS[name].measures[: ROWS[name].published])
+        for line in _comparisons(ROWS[name], row, _published_measures(ROWS[name], row))
     ]
+
+
+def _published_measures(row: Row, result: RowResult) -> list[Measure]:
+    """Without those that were added to the row after it was measured, which have not failed."""
+    keys = {key for each in result.series[0].rounds for key in each}
+    return [each for each in row.measures[: row.published] if each.key in keys or not keys]
 
 
 def _comparisons(row: Row, result: RowResult, measures: Sequence[Measure]) -> Iterator[Comparison]:

@@ -30,6 +30,7 @@ from benchmarks.systems import (
     LIMITED,
     MIXED,
     MIXED_ON_SERVER,
+    MODELS,
     PGQUEUER,
     PGQUEUER_BATCHES,
     PGQUEUER_LIMITED,
@@ -43,12 +44,18 @@ from benchmarks.systems import (
 
 _RATE: Final = (Measure("rate", "rate"),)
 _RATE_AND_CPU: Final = (*_RATE, Measure("cpu", "seconds", "processor time per task"))
+_RATE_AND_START: Final = (
+    *_RATE,
+    Measure("rate with start", "rate", "with the pool's start"),
+    *_RATE_AND_CPU[1:],
+)
 _TIME: Final = (Measure("seconds", "seconds"),)
 _LARGE_TO_EMPTY: Final = (Measure("large", "seconds", reference="an empty store"),)
 _FIVE_STEPS: Final = {"workers": 8, "steps": 5}
 _LARGE: Final = {"tiny": {"size": 2_000}, "quick": {"size": 300_000}, "full": {"size": 1_000_000}}
 _BARE_MOVE: Final = "a move in a bare table"
 _SHORT: Final = {"full": {"seconds": 1.5}}
+_SHORT_WAITS: Final = ("sleeps", "replies", "children")
 _STARTS: Final = {"tiny": {"starts": 1}, "quick": {"starts": 5}}
 
 
@@ -190,15 +197,28 @@ PUBLISHED: Final = (
         published=3,
         most_rounds=6,
     ),
+    # Callers that pause do not arrive in waves, so fewer of them share a commit.
+    Row(
+        "result-pauses",
+        "From request to result, 100 callers who pause",
+        "result",
+        _RATE,
+        CALLS,
+        (RESTATE,),
+        {"pause": 0.005},
+        {"tiny": {"callers": 3}, "quick": {"callers": 100}, "full": {"seconds": 3.0}},
+        most_rounds=6,
+    ),
     Row(
         "steps",
         "Five-step tasks, `Dura`",
         "drain",
-        _RATE_AND_CPU,
+        _RATE_AND_START,
         APP,
         (DBOS, DBOS_WAL, RELEASE),
         _FIVE_STEPS,
         fill=0.25,
+        published=2,
     ),
     _async_steps("async-steps", "Async five-step tasks, `Dura`", APP, DBOS_ASYNC),
     _sleepers("mixed", "Async tasks, one in ten sleeps, `Dura`", MIXED, DBOS_SLEEPERS),
@@ -215,22 +235,24 @@ PUBLISHED: Final = (
         "empty-app",
         "Empty tasks, `Dura`",
         "drain",
-        _RATE_AND_CPU,
+        _RATE_AND_START,
         APP,
         (HUEY, POTATOQ),
         {"workers": 8},
         fill=1.0,
+        published=2,
     ),
     Row(
         "async-empty",
         "Empty async tasks, `Dura`",
         "async_drain",
-        _RATE_AND_CPU,
+        _RATE_AND_START,
         APP,
         (DBOS_ASYNC,),
         {"workers": 8},
         _SHORT,
         fill=1.0,
+        published=2,
     ),
     Row(
         "slow-disk",
@@ -323,6 +345,44 @@ PUBLISHED: Final = (
         fill=0.4,
         published=3,
     ),
+    # Each function should start only once.
+    Row(
+        "short-waits",
+        "20 short waits, `Dura`",
+        "short_waits",
+        (
+            *(Measure(kind, "seconds", kind) for kind in _SHORT_WAITS),
+            *(Measure(f"{kind} starts", "number", f"{kind}: starts") for kind in _SHORT_WAITS),
+        ),
+        APP,
+        sized={"tiny": {"waits": 2, "tasks": 1}, "quick": {"waits": 20}, "full": {"tasks": 5}},
+        timed=False,
+        published=6,
+    ),
+    # The ratio should not exceed 2.
+    Row(
+        "gather",
+        "A child through `gather`, `Dura`",
+        "gather",
+        (Measure("gather", "seconds", reference="map", reference_title="a child of `map`"),),
+        APP,
+        options={"workers": 8},
+        sized={"tiny": {"children": 10}, "quick": {"children": 1_000}},
+        timed=False,
+    ),
+    # The ratios should not exceed 5.
+    Row(
+        "models",
+        "1 MB of pydantic models, `Dura`",
+        "models",
+        tuple(
+            Measure(each, "seconds", each, f"{each} alone", "pydantic alone") for each in ("flat", "nested")
+        ),
+        MODELS,
+        sized={"tiny": {"size": 5_000, "tasks": 1}, "quick": {"size": 1_000_000}, "full": {"tasks": 5}},
+        timed=False,
+        published=2,
+    ),
     Row("latency", "From spawn to start", "latency", _TIME, ENGINE, (HUEY,)),
     Row("recovery", "Recovery after `kill -9`, `Dura`", "recovery", _TIME, APP, (DBOS_WAL,), timed=False),
     Row(
@@ -336,6 +396,16 @@ PUBLISHED: Final = (
         timed=False,
     ),
     Row("help", "`dura --help`", "start_command", _TIME, APP, (HUEY,), sized=_STARTS, timed=False),
+    Row(
+        "commands",
+        "A command on a small store",
+        "commands",
+        tuple(Measure(name, "seconds", f"`dura {name}`") for name in ("emit", "status", "tasks")),
+        APP,
+        sized=_STARTS,
+        timed=False,
+        published=3,
+    ),
     Row("claims", "A claim, large store", "claims", _LARGE_TO_EMPTY, ENGINE, sized=_LARGE, timed=False),
     Row(
         "first-screen",
@@ -359,11 +429,12 @@ PUBLISHED: Final = (
         "postgres-steps",
         "PostgreSQL: five-step tasks, `Dura`",
         "drain",
-        _RATE_AND_CPU,
+        _RATE_AND_START,
         APP_ON_SERVER,
         (DBOS_ON_SERVER,),
         _FIVE_STEPS,
         fill=0.25,
+        published=2,
     ),
     _async_steps(
         "postgres-async-steps",
@@ -393,12 +464,13 @@ PUBLISHED: Final = (
         "postgres-async-empty",
         "PostgreSQL: empty async tasks, `Dura`",
         "async_drain",
-        _RATE_AND_CPU,
+        _RATE_AND_START,
         APP_ON_SERVER,
         (PGQUEUER, PGQUEUER_BATCHES),
         {"workers": 8},
         _SHORT,
         fill=1.0,
+        published=2,
     ),
     # The first ratio should be below 1, and the second near 1.
     Row(
@@ -513,18 +585,6 @@ def _keys(keys: str, title: str, *measures: Measure) -> Row:
 
 
 UNPUBLISHED: Final = (
-    # Callers that pause do not arrive in waves, so fewer of them share a commit.
-    Row(
-        "result-pauses",
-        "From request to result, 100 callers who pause",
-        "result",
-        _RATE,
-        CALLS,
-        (RESTATE,),
-        {"pause": 0.005},
-        {"tiny": {"callers": 3}, "quick": {"callers": 100}, "full": {"seconds": 3.0}},
-        most_rounds=6,
-    ),
     Row(
         "results-1",
         "Empty tasks with a result, `Dura`, 1 worker",

@@ -65,6 +65,7 @@ APP_ON_SERVER: Final = replace(APP, id="app-postgres", pace=6_000, on_server=Tru
 WEB: Final = replace(
     APP, id="web", requirements=(*APP.requirements, "fastapi==0.172.0", "uvicorn==0.59.1", "uvloop==0.24.0")
 )
+MODELS: Final = replace(APP, id="models", requirements=(*APP.requirements, "pydantic==2.14.4"))
 
 RELEASE: Final = System(
     "dura-1.3.0", "dura 1.3.0", "dura_1_3_0", 4_000, ("dura==1.3.0",), ignores_python=True

@@ -27,11 +27,20 @@ class Window:
     seconds: float
     cpu: float
     """Seconds of processor time that the process used meanwhile."""
+    ended_at: float
+    """By `perf_counter`."""
+    all_jobs: int
+    """The jobs until then, including those before the period."""
 
     @property
     def rate(self) -> float:
         """Jobs per second."""
         return self.jobs / self.seconds if self.seconds > 0 else 0.0
+
+    def metrics(self, started_at: float) -> dict[str, float]:
+        """The figures of a pool that was started at this time. Only `rate with start` includes its first jobs."""
+        with_start = self.all_jobs / (self.ended_at - started_at)
+        return {"rate": self.rate, "rate with start": with_start, "cpu": self.cpu / self.jobs}
 
 
 class Tally:
@@ -97,7 +106,7 @@ class Tally:
             after, ended = self._expected, self.ended_at
         if ended <= began or after - before < 2:
             raise RuntimeError(f"only {after - before} jobs ran: fill the store with more")
-        return Window(after - before, ended - began, cpu)
+        return Window(after - before, ended - began, cpu, ended, after)
 
 
 def _nothing() -> int:

@@ -4,16 +4,19 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 
 
-def median_seconds(arguments: list[str], starts: int) -> float:
+def median_seconds(arguments: list[str] | Callable[[int], list[str]], starts: int) -> float:
     """Run Python with these arguments `starts` times, after one untimed run that compiles the modules to bytecode.
+
+    If each run needs other arguments, give a function that takes the run's number.
 
     Raises:
         RuntimeError: A process failed.
     """
-    _seconds(arguments)
-    return statistics.median(_seconds(arguments) for _ in range(starts))
+    took = [_seconds(arguments(number) if callable(arguments) else arguments) for number in range(starts + 1)]
+    return statistics.median(took[1:])
 
 
 def _seconds(arguments: list[str]) -> float:

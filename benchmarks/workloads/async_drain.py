@@ -1,5 +1,6 @@
 """A pool that works through async tasks, and for comparison through the same tasks as ordinary functions."""
 
+import time
 from typing import Any, Final
 
 from benchmarks.adapters import AsyncStep, no_steps
@@ -29,9 +30,10 @@ def run(store: Store, *, workers: int, seconds: float, tasks: int, steps: int = 
             await step(name, _nothing)
         tally.job(params, no_steps)
 
-    with store.open(workers=workers) as system, system.async_pool(workers, job):
-        window = tally.window(seconds)
-    return {**metrics, "rate": window.rate, "cpu": window.cpu / window.jobs}
+    with store.open(workers=workers) as system:
+        started_at = time.perf_counter()
+        with system.async_pool(workers, job):
+            return metrics | tally.window(seconds).metrics(started_at)
 
 
 async def _nothing() -> int:

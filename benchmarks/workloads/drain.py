@@ -1,5 +1,7 @@
 """A pool that works through the tasks in a store."""
 
+import time
+
 from benchmarks.store import Store
 from benchmarks.tally import Tally
 
@@ -16,6 +18,7 @@ def measure(
 ) -> dict[str, float]:
     """The rate and the processor time per task, on a store that is filled."""
     tally = Tally(store.watch, tasks, steps=steps, result=result)
-    with store.open(workers=workers) as system, system.pool(workers, tally.job):
-        window = tally.window(seconds)
-    return {"rate": window.rate, "cpu": window.cpu / window.jobs}
+    with store.open(workers=workers) as system:
+        started_at = time.perf_counter()
+        with system.pool(workers, tally.job):
+            return tally.window(seconds).metrics(started_at)

@@ -30,6 +30,7 @@ ROWS_OF_EACH_WORKLOAD = (
     ("async-waiting", "replay", "turns", "growth-children", "in-turn-messages"),
     ("rates", "monitor-cursor"),
     ("answer", "tokens", "idle"),
+    ("short-waits", "gather", "models", "commands"),
 )
 """Each group is one run of the command, whose start takes as long as a tiny row."""
 
@@ -320,6 +321,16 @@ def test_page_shows_a_rate_limit_that_was_exceeded_in_only_one_round(page: Path,
     rows = {"rates": row_result(harness, "steps busiest", dura=[1.0, 1.04, 0.98])}
     harness("report").publish(harness("results").Results(rows), page)
     assert re.search(r"Rate limit, steps: busiest second +\| +104 % ", details_of(page))
+
+
+def test_page_leaves_out_a_measure_that_is_newer_than_the_results(page: Path, harness: Any) -> None:
+    rows = {"steps": row_result(harness, "rate", dura=[2])}
+    harness("report").publish(harness("results").Results(rows), page)
+    assert "`Dura`, with the pool's start" not in details_of(page)
+
+    rows["steps"].series[0].rounds[0]["rate with start"] = 1
+    harness("report").publish(harness("results").Results(rows), page)
+    assert re.search(r"`Dura`, with the pool's start +\| +1.00/s ", details_of(page))
 
 
 def test_interrupted_run_keeps_its_finished_rows_and_the_earlier_ones(
