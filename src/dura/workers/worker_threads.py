@@ -26,7 +26,7 @@ from operator import methodcaller
 from typing import Final
 
 from dura.base.log import logger_of
-from dura.base.runtime.lazy_imports import load_lazy_imports
+from dura.base.runtime.lazy_imports import load_lazy_imports, load_monitor_queries
 from dura.base.runtime.locks import Lock
 from dura.base.runtime.threads import new_thread
 from dura.base.store_address import is_server
@@ -93,6 +93,7 @@ def preload() -> None:
     drop a Ctrl-C that arrives while the main thread imports a module.
     """
     c_library()
+    load_monitor_queries()
     load_lazy_imports(("dura.", "cronsim"), leave_out=_NOT_FOR_POOLS)
 
 

@@ -166,6 +166,22 @@ def test_a_running_pool_imports_nothing_of_dura(tmp_path: Path, run: str) -> Non
     assert done.stdout == "[]\n", done.stderr
 
 
+def test_a_pool_has_loaded_what_the_applications_monitor_reads_with(tmp_path: Path) -> None:
+    program = f"""
+import sys
+from dura import Dura
+from dura.monitor import Monitor
+from dura.records import Want
+app = Dura({str(tmp_path / "store.db")!r})
+app.task(name="job")(lambda: 1)
+with app.workers(1), Monitor(app.path) as monitor:
+    before = set(sys.modules)
+    monitor.snapshot(Want(holdups=True, symptoms=True, open_failures=True, audit=5, namespaces=True))
+    assert not [name for name in sys.modules.keys() - before if name.startswith("dura")]
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+
+
 @pytest.mark.parametrize("options", ["", "key='k', delay=5, meta={'a': 'b'}"])
 def test_a_spawn_loads_nothing_that_only_pools_operators_or_the_monitor_need(
     tmp_path: Path, options: str

@@ -17,6 +17,13 @@ def load_lazy_imports(prefixes: tuple[str, ...], *, leave_out: tuple[str, ...]) 
         _load(name)
 
 
+def load_monitor_queries() -> None:
+    """If the program has imported `Monitor`, load the rest of what it reads with."""
+    if "dura.monitor.snapshot" in sys.modules:
+        parts = ("dura.monitor.lists", "dura.monitor.problems", "dura.monitor.task")
+        load_lazy_imports((*parts, "dura.filters", "dura.store", "dura.timing"), leave_out=())
+
+
 def load_if_lazy(module: str, class_name: str) -> None:
     """Load the module of a stored class, if one of the program's lazy imports leads to it.
 

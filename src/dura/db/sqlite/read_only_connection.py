@@ -20,8 +20,8 @@ import sqlite3
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from tempfile import mkdtemp
 from typing import Final
-lazy from tempfile import mkdtemp
 
 from dura.base.runtime.locks import RLock
 from dura.base.text.case_folding import search

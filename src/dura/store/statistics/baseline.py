@@ -13,8 +13,8 @@ are left out, unless that has recurred for days. Tasks with a wait that timed ou
 import math
 from collections.abc import Callable, Sequence
 from itertools import groupby
+from statistics import median_low
 from typing import Final, NamedTuple
-lazy from statistics import median_low
 
 from dura.db.read_transaction import ReadTransaction
 from dura.store.statistics import time_series

@@ -275,7 +275,8 @@ def _fields(value: Any) -> dict[str, Any] | None:
     The result is None for other values.
     """
     if is_model(value):
-        own, declared = vars(value), type(value).__pydantic_fields__
+        own: dict[str, Any] = vars(value)
+        declared = type(value).__pydantic_fields__
         if not own.keys() <= declared.keys():
             own = {name: item for name, item in own.items() if name in declared}
         return own | (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})

@@ -2,8 +2,8 @@
 
 import math
 from itertools import pairwise
+from statistics import median
 from typing import Final, NamedTuple
-lazy from statistics import median
 
 from dura.base.clock import add_seconds
 from dura.db.read_transaction import ReadTransaction

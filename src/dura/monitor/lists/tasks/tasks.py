@@ -4,8 +4,8 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from statistics import median_high
 from typing import Final
-lazy from statistics import median_high
 
 from dura.base.states import TERMINAL, State
 from dura.base.text.display import folded, plural, printable
