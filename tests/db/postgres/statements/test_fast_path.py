@@ -194,13 +194,22 @@ def limits(store):
     assert store.turn(held).task_id == "fourth"
 
 
+def several_queues(store):
+    for name, queue, priority in [("c", "x", 0), ("a", "y", 2), ("d", "y", 0), ("b", "z", 1), ("e", "x", 0)]:
+        store.spawn(name, queue=queue, priority=priority)
+    assert store.turn(queues=("x", "z"), max_priority=0).task_id == "c"
+    held = None
+    assert [(held := store.turn(held)).task_id for _ in range(4)] == ["a", "b", "d", "e"]
+
+
 def spawn_by_name(store):
     store.spawn("order", by_name=1)
     store.turn(undoing=frozenset({"do order"}))
 
 
 @pytest.mark.parametrize(
-    "calls", [plain_tasks, later_claims, traces_of_earlier_runs, children, limits, spawn_by_name]
+    "calls",
+    [plain_tasks, later_claims, traces_of_earlier_runs, children, limits, several_queues, spawn_by_name],
 )
 def test_a_file_and_a_server_store_and_return_the_same(ready_store, empty_store, tmp_path, calls):
     (file := tmp_path / "store.db").write_bytes(empty_store.read_bytes())
