@@ -30,6 +30,7 @@ from dura.health import Heartbeat
 from dura.parsing.durations import DEFAULT_LEASE_SECONDS
 from dura.records import ClaimedTask
 from dura.store.claims.claim import Claim, Pool
+from dura.store.claims.claim_runs import Outlook
 from dura.workers.capacity import GilBackoff, HookOutage, Slots
 from dura.workers.leases import Leases
 from dura.workers.processes.supervisor_protocol import Supervision
@@ -147,6 +148,10 @@ class PoolState:
         """The top-level packages that define the handlers. Stacks show their code as the application's own."""
         self.signal, self.pace = WorkSignal(), Pace(_PAUSE_PER_RUN)
         """What wakes the pool's idle workers, and how often the pool looks for commits of other processes."""
+        self.expects_run = False
+        """Whether the latest claim of an idle worker found a run on a server, so that the next one probably does."""
+        self.outlooks: dict[int, Outlook] = {}
+        """The outlook that a worker has left for the idle worker that it wakes, by the signal's version."""
         self.unknown_names: set[str] = set()
         """Task names without a handler that have been logged."""
         self.executing: set[Claim] = set()

@@ -55,9 +55,9 @@ class Pace:
         wait = max(self._last_wait, _seconds_since(self._since))
         return min(usual, max(wait * _FRACTION, (self.tasks - 1) * self._pause_per_task, shortest))
 
-    def sleep(self, usual: float, shortest: float = _SHORTEST_PAUSE) -> None:
-        """Sleep for one polling interval. A call of `expect` can shorten the sleep."""
-        began = monotonic()
+    def sleep(self, usual: float, shortest: float = _SHORTEST_PAUSE, *, passed: float = 0.0) -> None:
+        """Sleep for one polling interval, of which `passed` seconds are over. `expect` can shorten the sleep."""
+        began = monotonic() - passed
         while self._woken.acquire(timeout=max(self.pause(usual, shortest) - _seconds_since(began), 0)):
             pass
 

@@ -200,7 +200,12 @@ class Listener:
         Other notifications only extend the time of fast polling.
         """
         if self._session is None or not self._for_items:
-            self._pace.sleep(seconds, _SHORTEST_PAUSE)
+            began = monotonic()
+            is_covered = any(until > began and is_work(each, None) for each, until in self._heard.items())
+            if self._session is not None and not is_covered:
+                # New work would be announced, so there is no reason to hurry before that.
+                self._hear(self._session.receive(seconds))
+            self._pace.sleep(seconds, _SHORTEST_PAUSE, passed=monotonic() - began)
             return False
         until = monotonic() + self._pace.pause(seconds, _SHORTEST_PAUSE)
         while (left := until - monotonic()) > 0:

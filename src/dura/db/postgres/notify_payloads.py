@@ -4,6 +4,9 @@ PostgreSQL serialises the commits of transactions that notify, so a process send
 notification also "covers" the sender's commits of the same kind for a short time
 (`listen_and_liveness.covered_seconds`). Those commits send nothing, and listeners poll until that time is over.
 
+Polling costs more than a notification for each of a few tasks. So a queue's new work is announced with `ONCE`,
+which covers nothing, until such commits are frequent or take much of the sender's time.
+
 An idle pool ignores a notification about queues that it does not serve, unless one of its own tasks is locked
 or waits for its queue's concurrency limit.
 """
@@ -39,6 +42,16 @@ _MAX_QUEUES: Final = 4
 _MAX_QUEUE_NAME_CHARS: Final = 1000
 """Maximum characters of a queue name in a payload. The server rejects a payload of 8,000 bytes."""
 
+_MIN_SPACING_SECONDS: Final = 0.01
+_SPACING_FACTOR: Final = 3
+"""The least average time between two commits with `ONCE`: in seconds, and as a multiple of a commit's duration.
+
+Commits become slow when many processes notify at once, so the factor makes all of them send fewer.
+"""
+
+_MAX_BURST_SECONDS: Final = 0.1
+"""Seconds by which a burst of commits with `ONCE` may get ahead of that spacing, as in a leaky bucket."""
+
 
 def of_commit(tx: ServerTransaction, *, has_items: bool = False) -> list[str]:
     """Return the payloads to send for a transaction that dura commits itself."""
@@ -70,6 +83,8 @@ class Announcer:
     def __init__(self) -> None:
         self._sent: dict[str, float] = {}
         """Maps each recently sent payload to the monotonic time at which its commit began."""
+        self._spaced_until = 0.0
+        """The monotonic time at which the commits with `ONCE` so far would have ended, if evenly spaced."""
 
     def uncovered(self, payloads: Collection[str], since: float) -> list[str]:
         """Return the payloads that must be sent, because no notification after `since` covers them."""
@@ -80,24 +95,33 @@ class Announcer:
             each for each in payloads if each not in covered and (each == ITEMS or ANYTHING not in covered)
         ]
 
-    def wording(self, payload: str, since: float) -> str:
+    def wording(self, payload: str, now: float, since: float) -> str:
         """Return the form in which to send a payload that no recent notification covers.
 
-        A queue keeps the prefix `QUEUE`, which makes listeners poll, only if it was also announced after
-        `since`. Otherwise it gets `ONCE`, or becomes `ANYTHING` if too many queues are busy.
+        A queue keeps the prefix `QUEUE`, which makes listeners poll, if it had that prefix after `since`, or
+        was announced after `since` in a burst. Otherwise it gets `ONCE`, or becomes `ANYTHING` if too many
+        queues are busy.
         """
         if not payload.startswith(QUEUE):
             return payload
         queue = payload.removeprefix(QUEUE)
         recent = self._after(since)
         busy = {each.partition(":")[2] for each in recent if each.startswith((QUEUE, ONCE))}
-        if queue in busy:
-            return payload
-        return ONCE + queue if len(busy) < _MAX_QUEUES else ANYTHING
+        if queue not in busy:
+            return ONCE + queue if len(busy) < _MAX_QUEUES else ANYTHING
+        is_burst = self._spaced_until - now > _MAX_BURST_SECONDS
+        return payload if is_burst or payload in recent else ONCE + queue
 
-    def note(self, payload: str, at: float, since: float) -> None:
-        """Record that `payload` was sent at the time `at`, and forget the notifications up to `since`."""
+    def note(self, payload: str, at: float, since: float, took: float = 0.0) -> None:
+        """Record that a commit sent `payload`, and forget the notifications up to `since`.
+
+        The commit began at the time `at`, and lasted `took` seconds.
+        """
         self._sent = {each: sent for each, sent in self._sent.items() if sent > since} | {payload: at}
+        if payload.startswith(ONCE):
+            spacing = max(_MIN_SPACING_SECONDS, _SPACING_FACTOR * took)
+            # The cap lets the process forget a stall of the server.
+            self._spaced_until = min(max(self._spaced_until, at) + spacing, at + 1)
 
     def _after(self, since: float) -> set[str]:
         return {payload for payload, at in self._sent.items() if at > since}

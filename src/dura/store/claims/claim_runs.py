@@ -18,7 +18,7 @@ was set back. Tokens stay below 2**53, so that every JSON reader keeps them exac
 import math
 import os
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 from operator import attrgetter, itemgetter
@@ -91,6 +91,16 @@ class ClaimRow(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class Outlook:
+    """What is left to do after a claim, which tells an idle worker how long it may wait."""
+
+    due_at: str | None
+    """When the next sleeping run is due or the next lease expires, or None if no run is sleeping or running."""
+    has_pending: bool
+    """Whether a run is pending in one of the request's queues that is not paused."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class ClaimRequest:
     """A request to claim a run: for which worker, for how long, and which runs."""
 
@@ -108,6 +118,10 @@ class ClaimRequest:
     """If set, the best run is claimed only if its task has one of these names; otherwise nothing is claimed."""
     spare: Spare | None = field(default=None, compare=False)
     """Callback that picks the expired leases which the worker's pool must not reclaim, or None to reclaim all."""
+    expects_run: bool = False
+    """Whether to claim at once, without first reading whether there is a run. That saves a server's round trip."""
+    note_outlook: Callable[[Outlook | None], None] | None = field(default=None, compare=False)
+    """Callback that gets the `Outlook` if PostgreSQL can send it with the claim's answer, or None for no need."""
 
     @property
     def highest_priority(self) -> int:

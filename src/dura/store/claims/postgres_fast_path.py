@@ -26,7 +26,7 @@ from dura.db.write_queue import WriteRequest
 from dura.records.step_outcomes import Stored
 from dura.store.claims import claim_runs
 from dura.store.claims.claim_runs import ClaimRequest, ClaimRow, kind_of
-from dura.store.claims.settle_and_claim import Turn, TurnResult, settle_and_claim
+from dura.store.claims.settle_and_claim import Turn, TurnResult, ask_outlook, settle_and_claim
 from dura.store.steps.checkpoints import Result, keep_all
 from dura.store.waits.streams import append_all
 from dura.store.waits.wake_runs import LIMITED
@@ -52,12 +52,17 @@ def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply
     check_due = tx.due_timer.is_due(now)
     tx.frees_room |= bool(done)
     rows = _call_take_turns(tx, done, requests, check_due=check_due)
+    askers = [each.note_outlook for each in requests if each.note_outlook is not None]
+    fetch_outlook = ask_outlook(tx.server, requests[0].queues) if askers else lambda: None
 
     def reply() -> list[TurnResult] | None:
         (answer,) = rows.fetchone() or (None,)
         if answer is None:
             return None
         claims, more = _claims(answer, requests)
+        outlook = None if more else fetch_outlook()
+        for note_outlook in askers:
+            note_outlook(outlook)
         if more:
             tx.due_timer.expire()
         elif check_due or len(claims) < len(turns):

@@ -11,6 +11,7 @@ from itertools import repeat
 from threading import Thread
 from typing import Final, NamedTuple
 
+from dura.base.clock import FOREVER, seconds_between
 from dura.base.log import logger_of
 from dura.base.states import State
 from dura.db.backend import Backend
@@ -24,10 +25,10 @@ from dura.errors import UNREADABLE, DamagedValue, EngineError, StoreError, raise
 from dura.records import ClaimedTask
 from dura.store.claims import claim_runs
 from dura.store.claims.claim import find_claim, is_received, register_claim
-from dura.store.claims.claim_runs import ClaimRequest, ClaimRow, has_pending, kind_of, read_params
+from dura.store.claims.claim_runs import ClaimRequest, ClaimRow, Outlook, has_pending, kind_of, read_params
 from dura.store.claims.fencing import NO_LONGER_HELD, require_held
 from dura.store.claims.settle import complete, complete_all, defer, fail_settled, give_back
-from dura.store.claims.wake_due_runs import IS_ANYTHING_DUE, check_due, make_due, seconds_until_due
+from dura.store.claims.wake_due_runs import IS_ANYTHING_DUE, NEXT_DUE, check_due, make_due
 from dura.store.waits import wake_runs
 from dura.values.stored_json import decode
 lazy from dura.store.maintenance.integrity_check import fail_damaged_runs, find_damaged_runs
@@ -329,9 +330,9 @@ def anything_due(connection: Connection, now: str, request: ClaimRequest) -> boo
 _UNPAUSED: Final = "(SELECT paused_at FROM dura_queues WHERE queue = name) IS NULL"
 
 
-_PENDING_IN_QUEUE: Final = f"""
-    SELECT 1 FROM (SELECT min(queue) AS name FROM runs WHERE state = 'pending' AND queue = ?) found
-    WHERE name IS NOT NULL AND {_UNPAUSED}
+_PENDING_IN_QUEUES: Final = f"""
+    SELECT 1 FROM unnest(?::text[]) served (name)
+    WHERE (SELECT min(queue) FROM runs WHERE state = 'pending' AND queue = name) IS NOT NULL AND {_UNPAUSED}
 """  # noqa: S608 - a constant
 
 
@@ -346,14 +347,31 @@ _PENDING_ANYWHERE: Final = f"""
 """Checks whether any unpaused queue has a pending run, by reading only one index entry per queue."""
 
 
-def next_due(connection: Connection, now: str, queues: Sequence[str] | None) -> tuple[float | None, bool]:
-    """Return the result of `seconds_until_due`, and whether an unpaused queue in `queues` has a pending run.
+def ask_outlook(connection: Connection, queues: Sequence[str] | None) -> Callable[[], Outlook | None]:
+    """Add the query for the `Outlook` of `queues` (None for all) to the next round trip to PostgreSQL.
 
-    If `queues` is None, all queues count.
+    Return a function that fetches the answer, which is None if a stored time is damaged.
     """
-    # These results are fetched last, so that the statements need no round trip of their own.
-    if queues is None:
-        pending = [connection.execute(_PENDING_ANYWHERE)]
-    else:
-        pending = [connection.execute(_PENDING_IN_QUEUE, (queue,)) for queue in queues]
-    return seconds_until_due(connection, now), any(each.fetchall() for each in pending)
+    pending, values = (_PENDING_ANYWHERE, ()) if queues is None else (_PENDING_IN_QUEUES, (queues,))
+    rows = connection.execute(f"SELECT *, EXISTS ({pending}) FROM ({NEXT_DUE}) due", values)  # noqa: S608
+
+    def answer() -> Outlook | None:
+        is_damaged, due_at, is_pending = rows.fetchone()
+        try:
+            seconds_between(due_at or FOREVER, FOREVER)
+        except TypeError, ValueError:
+            return None
+        return None if is_damaged else Outlook(due_at=due_at, has_pending=bool(is_pending))
+
+    return answer
+
+
+def is_claim_worthwhile(connection: Connection, now: str, request: ClaimRequest) -> bool:
+    """Return what `anything_due` does. If that is False, give the request its outlook, if it wants one."""
+    if request.note_outlook is None:
+        return anything_due(connection, now, request)
+    outlook = ask_outlook(connection, request.queues)
+    if anything_due(connection, now, request):
+        return True
+    request.note_outlook(outlook())
+    return False

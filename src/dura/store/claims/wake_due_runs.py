@@ -88,6 +88,13 @@ _IS_A_TIME_DAMAGED: Final = f"""EXISTS (
     OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at > '{FOREVER}')
 """  # noqa: S608 - a constant
 
+NEXT_DUE: Final = f"""
+    SELECT {_IS_A_TIME_DAMAGED}, min(at) FROM (
+        SELECT (SELECT min(claim_expires_at) FROM runs WHERE state = 'running') AS at
+        UNION ALL SELECT (SELECT min(available_at) FROM runs WHERE state = 'sleeping')) found
+"""  # noqa: S608 - a constant
+"""Selects whether a due time or the end of a lease is damaged, and the earliest of them."""
+
 _DAMAGED_TIME: Final = "the end of a lease, or a due time, is not a time"
 
 
@@ -133,13 +140,7 @@ def seconds_until_due(connection: Connection, now: str) -> float | None:
 
     The result is negative if that time has passed, and None if no run is sleeping or running.
     """
-    never, due = connection.execute(
-        f"""
-        SELECT {_IS_A_TIME_DAMAGED}, min(at) FROM (
-            SELECT (SELECT min(claim_expires_at) FROM runs WHERE state = 'running') AS at
-            UNION ALL SELECT (SELECT min(available_at) FROM runs WHERE state = 'sleeping')) found
-        """  # noqa: S608 - a constant
-    ).fetchone()
+    never, due = connection.execute(NEXT_DUE).fetchone()
     if never:
         raise ValueError(_DAMAGED_TIME)
     return None if due is None else seconds_between(now, due)

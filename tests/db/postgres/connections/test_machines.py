@@ -73,11 +73,13 @@ def test_many_commits_send_few_notifications(engine: DurableEngine, server: Loca
         began = time.monotonic()
         for _ in range(100):
             spawn(engine)
-        most = 1 + (time.monotonic() - began) / NOTIFY_SECONDS
+        seconds = time.monotonic() - began
         notifications = [*listener.notifies(timeout=60, stop_after=1), *listener.notifies(timeout=0.1)]
     counts = Counter(each.payload for each in notifications)
     assert set(counts) <= {"1:default", "q:default"}
-    assert 1 <= max(counts.values()) <= most
+    assert counts["q:default"] <= 1 + seconds / NOTIFY_SECONDS
+    # A burst of ten is announced one by one. So is a spawn after a stall, which no notification covers.
+    assert 1 <= counts["1:default"] <= 12 + seconds / 0.01
 
 
 @pytest.fixture
