@@ -105,7 +105,7 @@ class Cancel(PlannedRequest):
                 Choice(
                     f"{way.label} (task only)",
                     {**way.value, "children": False},
-                    "no undo; the children go on" if way.is_risky else "the children go on",
+                    "no undo; the children continue" if way.is_risky else "the children continue",
                     way.is_risky,
                 )
                 for way in ways

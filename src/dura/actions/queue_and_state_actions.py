@@ -50,7 +50,7 @@ class _PauseOrResume(Request):
         label="pause",
         help="Pause a queue, so that none of its tasks start, or pause a schedule",
         title="Pause",
-        says="Holds back {} until you resume it",
+        says="Holds back {} until you unpause it",
         verb="pause",
     )
 )
@@ -66,7 +66,7 @@ class Pause(_PauseOrResume):
         name="resume",
         hotkey="Z",
         label="resume",
-        help="Resume a paused queue or schedule",
+        help="Unpause a queue or a schedule",
         title="Resume",
         says="Lets {} start again",
         verb="resume",
@@ -76,7 +76,7 @@ class Pause(_PauseOrResume):
 class Resume(_PauseOrResume):
     """Resume the target's schedule, or else its queue."""
 
-    pauses, report = False, "resumed {}"
+    pauses, report = False, "unpaused {}"
 
     @classmethod
     def remark(cls, target: Target, now: datetime) -> str:  # noqa: ARG003
@@ -206,7 +206,7 @@ class SetState(_KeyRequest):
         label="delete key",
         help="Delete a state key",
         title="Delete this key?",
-        says="Deletes {} for good",
+        says="Deletes {} permanently",
         verb="delete",
         past="Deleted",
         thing="key",
@@ -242,7 +242,7 @@ class DeleteState(_KeyRequest):
         label="clean up",
         help="Remove tasks that ended long ago",
         title="Clean up",
-        says="Removes {} for good, and keeps the key-value state",
+        says="Removes {} permanently, and keeps the key-value state",
         verb="remove",
         past="Removed",
         whole_store=True,

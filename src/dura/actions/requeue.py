@@ -43,13 +43,13 @@ type Children = Literal["causes", "all", "none"]
         name="requeue",
         hotkey="R",
         label="requeue",
-        help="Resume a failed, cancelled or waiting task",
+        help="Retry a failed, cancelled or waiting task",
         title="Requeue {}?",
         says="Requeues {}",
         verb="requeue",
         past="Requeued",
         states=frozenset({State.FAILED, State.CANCELLED}),
-        needs="only a task that has failed, was cancelled, waits for you or for a retry can be requeued",
+        needs="a task can be requeued only if it has failed, was cancelled, or waits for you or for a retry",
         options=(
             Option(
                 "from_step",
@@ -86,24 +86,25 @@ type Children = Literal["causes", "all", "none"]
             ),
         ),
         usage=Usage(
-            about="Resumes tasks that have failed, were cancelled or wait for your decision, even if they have used up "
-            "their attempts. A task keeps its finished steps, and retries the failure that stopped it:\n\n"
+            about="Retries tasks that have failed, were cancelled or wait for you after a failure, even if "
+            "they have used up their attempts. A task keeps its finished steps, and retries the failure "
+            "that stopped it:\n\n"
             "  dura requeue orders.db 7f3a9c12\n\n"
             "A task that has run undo steps is different: it starts from scratch under a new id, and repeats "
             "every step. --from-step and --from-scratch also repeat finished steps, and so repeat their "
             "side effects, such as a payment. They also apply to a task that waits for corrected code.\n\n"
-            "A task that pauses before a retry is retried now, even after a RetryAfter, and its attempts are "
-            "renewed. That works for a single ID, and not for several or with --filter.\n\n"
+            "A task that waits for a retry is retried now, even after a RetryAfter, and its count of "
+            "attempts is reset. That works only if you give a single ID.\n\n"
             "Children that made the task fail, or were cancelled with it, are requeued too. The command "
             "prints what will happen to the task and its descendants. If the command is interrupted, repeat "
             "it.\n\n"
-            "The command needs your consent if a new task would repeat a finished step, or if a step has reacted "
-            "to the failure, such as a refund in an `except` block. On a terminal, it names those steps and asks. "
-            "In a script, or with --yes, it refuses the task unless --allow names each of them. The exit code is 1 "
-            "if a task was refused, or if nothing matches.\n\n"
-            "--filter skips a task if a newer task now has its idempotency key, because the newer task may "
-            "have done the same work. It also skips the children of a skipped task, unless they have "
-            "idempotency keys of their own. To requeue a skipped task, give its id.\n\n"
+            "The command needs your consent if a new task would repeat a finished step, or if a step has "
+            "already handled the failure, such as a refund in an `except` block. On a terminal, it names "
+            "those steps and asks. In a script, or with --yes, it refuses the task unless --allow names "
+            "each of them. The exit code is 1 if a task was refused, or if nothing matches.\n\n"
+            "--filter skips a task if a newer task now has its task key, because the newer task may "
+            "have done the same work. It also skips the children of a skipped task, unless they have task "
+            "keys of their own. To requeue a skipped task, give its id.\n\n"
             "A task that failed with UndoFailed continues to run its undo steps, unless you pass --no-undo. "
             "That option is refused if the task was cancelled, or if an undo step may already have been called.",
             takes="(ID [ID ...] | --filter LINE)",
@@ -155,7 +156,10 @@ class Requeue(PlannedRequest):
     def remark(cls, target: Target, now: datetime) -> str:  # noqa: ARG003
         if target.sleep_cause != SleepCause.BACKOFF:
             return ""
-        return "The task retries now, even if a service has asked it to wait, and its attempts are renewed."
+        return (
+            "The task retries now, even if a service has asked it to wait, and its count of attempts is "
+            "reset."
+        )
 
     @classmethod
     def is_harmless(cls, target: Target) -> bool:

@@ -277,7 +277,11 @@ def _failed_holders(engine: DurableEngine, refs: Sequence[TaskRef]) -> str:
             f"{number(len(failed))} tasks that have these keys have failed, such as {failed[0]}. To try them "
             "again, requeue them."
         )
-    return f"task {failed[0]} has the key, and has failed. To try it again, requeue it." if failed else ""
+    return (
+        f"task {failed[0]} already has this key, and has failed. To try it again, requeue it."
+        if failed
+        else ""
+    )
 
 
 def _one(

@@ -111,7 +111,10 @@ class Wake(TaskRequest):
     @classmethod
     def remark(cls, target: Target, now: datetime) -> str:
         if target.sleep_cause == WaitKind.RATE:
-            return "It gives up its reserved start. If its rate limit allows no start now, it waits as a new arrival."
+            return (
+                "The task loses its reserved start time. If its rate limit is reached, it goes to the back "
+                "of the queue."
+            )
         return _wakes_by_itself(target, now)
 
     def suits(self, task: TaskRow) -> bool:
@@ -164,12 +167,13 @@ class Wake(TaskRequest):
         usage=Usage(
             about="Changes when a task starts, or its priority. The task keeps its id, its key and its parent, and its "
             "retries and requeues keep the new values.\n\n"
-            "--delay works for a task that has not started and is not debounced, and for a task in the pause "
-            "before a retry. The time must be before the "
-            "task's deadline, and before that of a task that waits for it. A time in the past means now. A "
-            "postponed task gives up its place under a Limit or a Rate, but a retry keeps its slot of a Limit.\n\n"
-            "--priority works for every task that is pending or sleeping, and wakes none. It does not let a task "
-            "pass others that wait for a slot of a Limit, unless that has only_running=True.",
+            "--delay works for a task that has not started and is not debounced, and for a task that waits "
+            "for a retry. The time must be before the task's deadline, and before the deadline of any task "
+            "that waits for this one. A time in the past means now. A postponed task loses its position "
+            "among the tasks that wait for a Limit or a Rate. A task that waits for a retry keeps its slot "
+            "of a Limit.\n\n"
+            "--priority works for every task that is pending or sleeping, but does not wake it. Tasks that "
+            "wait for a slot of a Limit keep their order, unless that Limit has only_running=True.",
             takes="(ID [ID ...] | --filter LINE) [--delay WHEN] [--priority N]",
             examples=(
                 "dura reschedule orders.db 7f3a9c12 --priority 10",

@@ -79,8 +79,8 @@ class PlannedRequest(TaskRequest):
         plan = self.plan(engine.database)
         if plan is not None and self.seen_plan is not None and not plan.risks <= self.seen_plan.risks:
             why = (
-                "its parent or child tasks have changed, so more steps may run again than were shown. "
-                "Refresh and retry."
+                "its parent or its children have changed since the preview, so the action may repeat more "
+                "steps than were shown. Refresh and retry."
             )
             raise ActionRefused(f"cannot {self.name} task {self.task_id}: {why}", superseded=True)
         return plan

@@ -245,7 +245,7 @@ class Scheduler:
                 times = _times_in_words(each.timing, each.first, each.end)
                 _schedule_logger.log(
                     _visible_level(),
-                    'schedule %r has left out %s. To spawn a task for each missed time, pass missed="all".',
+                    'schedule %r has skipped %s. To spawn a task for each missed time, pass missed="all".',
                     *(each.name, times),
                 )
             return set()

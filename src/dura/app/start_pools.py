@@ -86,7 +86,7 @@ def new_pool_state(app: Application, **options: Any) -> PoolState:
     This also writes the queue limits and the tasks' rules to the store, so that they apply from the first claim.
     """
     if not app.tasks:
-        raise InvalidValue(f"{app!r} has no tasks. Make some with @app.task, and import their modules.")
+        raise InvalidValue(f"{app!r} has no tasks. Define some with @app.task, and import their modules.")
     handlers = _PoolHandlers(app.handlers())
     app._pools[id(handlers)] = handlers  # noqa: SLF001
     checked = PoolState(engine=app.engine, handlers=handlers, schedules=app.schedules.keys(), **options)

@@ -141,8 +141,8 @@ def _report(
             )
         if spared:
             note(
-                "with --older-than or --before, matching tasks are kept if a cleanup by age alone would "
-                "keep them; to remove those tasks too, pass only --filter"
+                "--older-than and --before keep the tasks that are too recent, or whose retention period is "
+                "not over; to remove those tasks too, pass only --filter"
             )
 
 

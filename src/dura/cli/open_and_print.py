@@ -114,9 +114,7 @@ def find_task(monitor: Finder, part: str) -> Found:
     if (key := named_key(part)) is not None:
         for task in monitor.find_tasks(part, 1):
             return Found(task, task.run_id)
-        raise CommandFailed(
-            f"{monitor.path} has no task with the idempotency key {key!r}; `dura tasks` lists the tasks"
-        )
+        raise CommandFailed(f"{monitor.path} has no task with the key {key!r}; `dura tasks` lists the tasks")
     given, part = part, pasted_id(part)
     if len(part) < MIN_ID_PART:
         advice = _key_advice(monitor, given) or f"give at least {MIN_ID_PART} characters of the id"
@@ -159,9 +157,7 @@ def matching_tasks(monitor: Monitor, query: TaskQuery) -> Iterator[TaskRow]:
 def _key_advice(monitor: Finder, given: str) -> str:
     """Return advice to write `key=...` if `given` is some task's idempotency key, or else an empty string."""
     as_key = f"key={given}"
-    return (
-        f"to name the task by its idempotency key, write {as_key!r}" if monitor.find_tasks(as_key, 1) else ""
-    )
+    return f"to name the task by its task key, write {as_key!r}" if monitor.find_tasks(as_key, 1) else ""
 
 
 _PAUSE: Final = 0.5

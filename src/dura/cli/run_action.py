@@ -243,11 +243,10 @@ def _without_outdated(path: str, targets: dict[str, Found]) -> dict[str, Found]:
     kept = {each: found for each, found in targets.items() if not found.task.activity.is_outdated}
     if skipped := sorted(targets.keys() - kept.keys()):
         has_children = any(targets[each].task.idempotency_key is None for each in skipped)
-        key = "idempotency key (or whose parent's key)" if has_children else "idempotency key"
+        key = "task key (or whose parent's key)" if has_children else "task key"
         note(
             f"note: skipped {plural(len(skipped), 'task')} whose {key} now belongs to a newer task. Check "
-            "whether the newer task has done or replaced the work. If not, run "
-            f"{requeue_commands(path, skipped)}"
+            f"whether the newer task has done the work. If not, run {requeue_commands(path, skipped)}"
         )
     return kept
 

@@ -86,7 +86,10 @@ def sentences(
         found.append(Sentence(printable(f"{subject} {text}."), phrase.is_warning))
     found += _respawn_warning(plans)
     if above := list(dict.fromkeys(step for plan in plans for step in plan.reactions_above)):
-        text = f"A parent has reacted to the failure with {_steps(above)}, and may no longer want this work."
+        text = (
+            f"A parent has already handled the failure with {_steps(above)}, and may no longer want this "
+            "work."
+        )
         found.append(Sentence(printable(text), is_warning=True))
     advice = [
         advice_for(called(task), store) for task in (named | family).values() if task.remedy is not None
@@ -119,24 +122,28 @@ def phrases(task: TaskPlan, now: datetime) -> Iterator[Sentence]:
         yield Sentence(f"already finished {_steps(task.kept)}{stays}")
     if task.is_copy:
         yield Sentence(
-            "is a copy that keeps its original's steps, so it runs no on_failure steps", is_warning=True
+            "is a rerun that keeps the original task's finished steps, so it runs no on_failure steps",
+            is_warning=True,
         )
     elif task.irreversible:
-        text = f"finished the irreversible {_steps(task.irreversible)}, so it is too late to undo what came before"
-        yield Sentence(text, is_warning=True)
-    if task.in_doubt and task.fate in _CANCELLING:
         text = (
-            f"began the irreversible {_steps(task.in_doubt)}, so it may be too late to undo what came before"
+            f"finished the irreversible {_steps(task.irreversible)}, so the earlier undo steps will not run"
         )
         yield Sentence(text, is_warning=True)
+    if task.in_doubt and task.fate in _CANCELLING:
+        text = f"began the irreversible {_steps(task.in_doubt)}, so the earlier undo steps may not run"
+        yield Sentence(text, is_warning=True)
     if task.not_awaited:
-        text = f"may run an undo step before {_steps(task.not_awaited)} can take effect"
+        text = f"may run an undo step while a call of {_steps(task.not_awaited)} can still take effect"
         yield Sentence(f"{text}, so make sure that no such call is still running", is_warning=True)
     elif task.runs_first is not None:
         text = f"will call step {task.runs_first!r} only because the undo steps need its result"
         yield Sentence(f"{text}, so make sure that this is safe", is_warning=True)
     if task.copied:
-        text = f"will run its original's {_steps(task.copied)} with new idempotency keys, so that work is done twice"
+        text = (
+            f"will repeat the original task's {_steps(task.copied)} with new idempotency keys, so that work "
+            "is done twice"
+        )
         yield Sentence(text, is_warning=True)
     if own := [each for each in task.repeated if each not in task.copied]:
         keys = "new" if task.fate is Fate.REPLACED else "the same"
@@ -153,10 +160,10 @@ def phrases(task: TaskPlan, now: datetime) -> Iterator[Sentence]:
         since = f" before {_steps(task.since_timeout)} finished" if task.since_timeout else ""
         yield Sentence(text + since, is_warning=bool(since))
     if task.outdated_job == task.task_id:
-        text = "will take its idempotency key back from a newer task"
+        text = "will take its task key back from a newer task"
         yield Sentence(f"{text}, and may repeat or overwrite that task's work", is_warning=True)
     elif task.outdated_job is not None:
-        text = "will do work for a parent whose idempotency key now belongs to a newer task"
+        text = "will do work for a parent whose task key now belongs to a newer task"
         yield Sentence(f"{text}, and may repeat or overwrite that task's work", is_warning=True)
     if task.loses_deadline:
         yield Sentence("will no longer have a deadline")
@@ -178,9 +185,10 @@ def _rerun_sentences(plan: RerunPlan) -> list[Sentence]:
     task = plan.task
     warnings = {
         "It repeats the irreversible {}.": task.irreversible,
-        "It also repeats {}, which began or is declared before the chosen step, but finished after it. The later "
-        "steps of a parallel branch run again too.": plan.out_of_order,
-        "The original has used the key or event name of {}, which will therefore have no new effect.": plan.spent,
+        "It also repeats {}. That work finished after the chosen step, although it began or is declared "
+        "earlier. The later steps of a parallel branch run again too.": plan.out_of_order,
+        "The original task has already used the task key or event name of {}, which will therefore have no "
+        "new effect.": plan.spent,
         "The name of {} may be different in the copy. If that is a wait for an event, the copy waits until the "
         "event is emitted under the new name, which `dura task` shows.": plan.new_events,
     }
@@ -233,7 +241,7 @@ def _fate(task: TaskPlan, now: datetime) -> str:
             first = "" if task.runs_first is None else f"the new step {task.runs_first!r}, and then "
             return f"run {first}the remaining undo steps"
         case Fate.UNDOES if task.in_doubt:
-            return "stop, and wait for your decision to resume or undo if a step's outcome stays unknown"
+            return "stop, and ask whether to resume or undo if a step's outcome stays unknown"
         case Fate.UNDOES if task.is_copy:
             return "run only cleanups, and then be cancelled"
         case Fate.UNDOES if task.irreversible:
@@ -274,8 +282,9 @@ def _missed(parents: Sequence[str], store: str) -> str:
     line = command(f"--filter=parent:{','.join(parents[:_MAX_IDS])}")
     which = "the first of them" if len(parents) > _MAX_IDS else "them"
     return printable(
-        "The descendants of a child that has ended are cancelled only before undo steps, and independent ones never. "
-        f"To cancel {which}, run `dura cancel {quoted_path(store)} {line}`."
+        "The descendants of a child that has ended are cancelled only if undo steps are about to run. "
+        f"Independent children are never cancelled. To cancel {which}, run `dura cancel "
+        f"{quoted_path(store)} {line}`."
     )
 
 

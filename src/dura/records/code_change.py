@@ -65,7 +65,7 @@ class CodeChange:
         repeats = f"If it is {self.finished} after all, {self.finished} happens twice."
         patch = "To skip it in old tasks, use ctx.patched."
         if self.kind is CallKind.SPAWN:
-            key = "Make a key from ctx.task_id, never from the time or by chance."
+            key = "Make a key from ctx.task_id, never from the time or a random value."
             return (
                 Cure("Give a renamed task was=, or restore the scope or key.", "was=", keeps, key),
                 Cure("Call it in a Step(..., new=True)", "new=True", repeats, patch),

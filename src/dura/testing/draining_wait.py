@@ -268,8 +268,9 @@ def _explained(question: OpenQuestion, task_id: str) -> str:
     who = "It" if question.task_id == task_id else f"Task {question.task_id} ({question.task_name})"
     answer = f'app.answer("{question.task_id}", "again")'
     return (
-        f"{who} waits for your decision to resume or undo.\n{question.question}\nAnswer with {answer} to "
-        'resume, or with "fail" to run the undo steps.'
+        f"{who} waits for your answer on whether to resume or undo.\n"
+        f"{question.question}\n"
+        f'Answer with {answer} to resume, or with "fail" to run the undo steps.'
     )
 
 

@@ -210,7 +210,7 @@ def _members(text: str, scan: Callable[[str, int], tuple[Any, int]]) -> Iterator
         if has_more := text.startswith(",", position):
             position = _next(text, position + 1)
     if text[position:].rstrip() != closing:
-        raise ValueError("the text does not end with the list")
+        raise ValueError("there is more text after the end of the list")
 
 
 def _next(text: str, position: int) -> int:

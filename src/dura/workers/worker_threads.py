@@ -359,7 +359,7 @@ class WorkerThreads:
                     is_signalled = signals.poll_count() > 0 if own is None else own.is_asked_to_stop
                     stop_logger.log(
                         self._report_level(now - began),
-                        "%s are draining, and wait up to %.0f s for %s%s",
+                        "%s are shutting down, and wait up to %.0f s for %s%s",
                         *(who, max(end, limit) - now, names_of_runs(tasks)),
                         ". A second Ctrl-C or SIGTERM stops them at once" if is_signalled else "",
                     )

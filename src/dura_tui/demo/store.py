@@ -458,7 +458,7 @@ class DemoStore:
             try:
                 feeder.tick(self._stop.is_set)
             except EngineError, OSError:
-                logger.exception("the feeder met an error and goes on")
+                logger.exception("the feeder hit an error, and continues")
 
     def _export_slowly(self) -> None:
         self._back_office = start_back_office()

@@ -66,7 +66,8 @@ class DetailView(View):
 
     ABOUT = (
         "This page shows one task as a waterfall. Each step has one row, and its bar shows when it ran. "
-        "Attempts, children, undo steps, lost workers and the actions of operators stand where they happened.",
+        "Attempts, children, undo steps, lost workers and the actions of operators appear in the order in "
+        "which they happened.",
         "▇ is work, ─ is a wait, · is time in the queue, ◆ is an operator's action, and ▷ is the next attempt. "
         "A long wait is folded to a shaded column. ≤ marks a duration that is only an upper bound.",
         "The cursor follows the task until you move it. The first pane below describes the row under the "

@@ -45,7 +45,7 @@ def test_foreign_context_gets_duras_with_a_warning(app: Dura, caplog: pytest.Log
         return type(context).__module__
 
     task: Any = app.task(rounded)
-    assert "has the type decimal.Context, but gets dura's context" in caplog.text
+    assert "has the type decimal.Context, and dura passes it the task's context" in caplog.text
     assert task.spawn().result() == dura.Context.__module__
 
 

@@ -82,8 +82,8 @@ def test_a_refund_that_has_waited_a_minute_warns_and_names_the_descendant(app, s
     sandbox.advance(seconds=2)
     [warning], [child] = warnings(app, "stuck"), app.find(name="receipt")
     assert (done, warning.label) == ([], "order")
-    assert f"descendant receipt {child.task_id[-8:]}" in warning.sentence
-    assert "its descendant receipt" in follow(warning.advice)
+    assert f"child task receipt {child.task_id[-8:]}" in warning.sentence
+    assert "waiting for child task receipt" in follow(warning.advice)
     app.engine.cancel_task(child.task_id)
     sandbox.drain()
     assert (done, warnings(app, "stuck")) == (["refund"], [])

@@ -44,7 +44,7 @@ def test_the_question_names_the_error_and_what_was_done_about_it(app, sandbox, h
     error, choice = asked.question.splitlines()
     assert error.startswith("Resume or undo? The task has failed in step 'pack': ")
     assert error.endswith("no box")
-    called = "No undo step has run, but it has called 'tell', 'log' after a failure."
+    called = "No undo step has run, but the task has called 'tell', 'log' after a failure."
     assert choice.startswith(called if handlers else "Nothing was undone.")
     assert asked.details is None
 

@@ -11,7 +11,7 @@ from support.scenarios.kinds import both_kinds, task_of
 
 RETRIED, REUSED = (
     "although its task has `attempts=1`",
-    "already has this idempotency key, with different arguments",
+    "already has this task key, with different arguments",
 )
 SECRET = "hunter2"
 

@@ -87,7 +87,7 @@ def test_a_filter_runs_only_the_latest_save_as_the_status_advises(app, push, sav
     )
     done = dura("requeue", "--filter", "name:push")
     assert (done.code, shop.prices) == (0, [30])
-    assert "skipped 2 tasks whose idempotency key now belongs to a newer task" in done.err
+    assert "skipped 2 tasks whose task key now belongs to a newer task" in done.err
     assert all(each[-8:] in done.err for each in old)
 
     [left] = failures(app)
@@ -102,7 +102,7 @@ def test_a_filter_runs_only_the_latest_save_as_the_status_advises(app, push, sav
 def test_a_filter_skips_the_descendants_of_outdated_jobs(app, push, save, shop, dura, line, skipped):
     save(parent_of(app, parent_of(app, push, "part")), 10, 20, 30)
     assert (
-        f"skipped {skipped} tasks whose idempotency key (or whose parent's key)"
+        f"skipped {skipped} tasks whose task key (or whose parent's key)"
         in dura("requeue", "--filter", line).err
     )
     assert shop.prices == [30]
@@ -145,8 +145,8 @@ def test_a_filter_never_skips_undoing(app, push, save, shop, dura, spawns):
 @pytest.mark.parametrize(
     ("name", "key", "warning"),
     [
-        ("job", "its idempotency key", "idempotency key back"),
-        ("push", "its parent's idempotency key", "a parent whose idempotency key now belongs"),
+        ("job", "its task key", "task key back"),
+        ("push", "its parent's task key", "a parent whose task key now belongs"),
     ],
 )
 def test_a_requeue_by_id_runs_an_outdated_task_with_one_warning(

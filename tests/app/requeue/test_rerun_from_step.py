@@ -96,11 +96,11 @@ def test_a_failed_copy_is_called_a_copy_and_undoes_nothing(sandbox, app, done, d
     assert "refund" not in done
     for text in dura("task", copy.task_id).out, dura("status").out, caplog.text:
         assert "is a copy of another task" in text
-        assert "point of no return" not in text
+        assert "be undone" not in text
     assert f"copy of {original.task_id[-8:]}" in dura("task", copy.task_id).out
 
     from_scratch = Requeue(target=Target(task_id=copy.task_id), keep_checkpoints=False)
-    assert "warning: It will run its original's step 'charge' with new idempotency keys" in words_of(
+    assert "warning: It will repeat the original task's step 'charge' with new idempotency keys" in words_of(
         app, from_scratch
     )
     assert "the same" not in words_of(app, from_scratch)
@@ -192,7 +192,7 @@ def test_steps_that_began_before_the_chosen_one_stand_out(sandbox, app):
     app.answer(original, True)
     original.result()
     plan = words_of(app, RerunFromStep(target=Target(task_id=original.task_id), step="flight"))
-    assert "warning: It also repeats steps 'hotel' and 'approval', which began" in plan
+    assert "warning: It also repeats steps 'hotel' and 'approval'. That work finished after" in plan
 
 
 def test_a_step_that_is_declared_earlier_stands_out(engine):
@@ -232,7 +232,7 @@ def _send_in_a_block(ctx, app, child):
 @pytest.mark.parametrize(
     ("before", "why"),
     [
-        (_map_first, "the map 'pages' belong to the original. Rerun from 'pages'"),
+        (_map_first, "the map 'pages' belong to the original task. Rerun from 'pages'"),
         (_leave_a_child, "which is sleeping. Rerun from"),
         (_name_by_id, "seems to contain the task's id"),
         (_spawn_in_a_block, "would repeat the spawn of 'child'"),

@@ -96,7 +96,7 @@ def test_a_name_is_in_the_code_or_added_and_can_move_into_the_code(
     app, same = program(done)
     app.schedule("a", HOUR, same, "coded")
     sandbox.add(app)
-    with pytest.raises(InvalidValue, match="from their code"):
+    with pytest.raises(InvalidValue, match="declared in the workers' code"):
         web.add_schedule("a", HOUR, note, "")
     with pytest.raises(InvalidValue, match="is declared in the code"):
         app.remove_schedule("a")

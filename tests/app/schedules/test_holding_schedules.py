@@ -36,7 +36,7 @@ def export(sandbox, app, done):
 
 
 def left_out(caplog) -> list[str]:
-    return re.findall(r"schedule 'export' has left out (.+?) missed time", caplog.text)
+    return re.findall(r"schedule 'export' has skipped (.+?) missed time", caplog.text)
 
 
 @pytest.mark.parametrize(
@@ -90,13 +90,13 @@ def test_a_held_time_is_shown_and_becomes_a_warning_whose_advice_works(sandbox, 
     sandbox.advance(hours=2, minutes=59)
     found = row(app)
     assert facts(found)[-2:] == [
-        "holds its due times since 2026-01-01 11:00:00 UTC",
+        "has been held back since 2026-01-01 11:00:00 UTC",
         f"because task {found.recent[0].task_id} is still ready",
     ]
     assert (found.next_at.hour, problems(app)) == (12, [])
     with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
         holder = monitor.snapshot(Want(task_id=found.recent[0].task_id)).task
-    assert "schedule export holds its due times" in plain(task_sentence(holder, sandbox.now))
+    assert "schedule export is held back" in plain(task_sentence(holder, sandbox.now))
     assert "holds up schedule export" in plain(summary(holder, sandbox.now)[2])
     sandbox.advance(minutes=1)
     assert [kind for kind, _ in problems(app)] == ["schedule_stuck"]

@@ -226,7 +226,7 @@ def test_other_tasks_have_no_due_time(app: Dura) -> None:
         (lambda app, task: app.schedule("b", 1, print), "needs a task"),
         (
             lambda app, task: app.schedule("b", 1, task.options(key="k"), ""),
-            "an idempotency key automatically",
+            "a task key automatically",
         ),
     ],
 )
@@ -244,7 +244,7 @@ def test_applications_of_one_name_without_a_common_task_keep_their_schedules(
     sandbox.add(program(done, task="back_up", backup=HOUR))
     sandbox.add(pictures := program(done, task="resize", thumbnails=HOUR))
     assert names(pictures) == ["backup", "thumbnails"]
-    with pytest.raises(InvalidValue, match="has none of this one's tasks"):
+    with pytest.raises(InvalidValue, match="for another application"):
         sandbox.add(program(done, task="mail", backup=HOUR))
 
 

@@ -196,7 +196,7 @@ def test_the_advice_during_a_doubt_says_what_each_answer_risks(
         assert re.search("asks whether (the irreversible )?(step )?'ship' took effect", told["text"])
         assert "failed unexpectedly" not in told["text"]
         assert "`fail` only if 'ship' had no effect" in told["advice"]
-        assert "`dura set-result` says that the step has happened" in told["advice"]
+        assert "record its result with `dura set-result`" in told["advice"]
         assert "even if it was cancelled" in told["advice"]
         assert "Has 'ship' happened?" in dura(*advised(told["advice"], path)).out
 

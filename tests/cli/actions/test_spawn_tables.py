@@ -315,7 +315,7 @@ def test_each_row_whose_key_has_other_values_is_named_and_the_others_are_spawned
     named = [(str(line), task["task_id"]) for line, task in enumerate(done.json["tasks"], 2)][1:-1]
     assert re.findall(r"line (\d+): task (\w+)", done.err) == named
     assert [each["amount"] for each in params(path)] == ["5", *["49"] * 12, "4900"]
-    assert "idempotency key" not in caplog.text
+    assert "task key" not in caplog.text
 
 
 def test_a_single_spawn_or_rerun_says_that_its_key_has_other_values(
@@ -430,7 +430,7 @@ def test_a_spawn_says_that_the_task_with_its_key_has_failed(
         app.engine.fail_run(run_id=claim(app.engine).run_id, reason={"message": "no answer"})
     single = ("spawn", path, "mail", "email=a", "--key", "a")
     done = dura(*single)
-    assert (done.code, f"task {ids[0]} has the key, and has failed" in done.err) == (0, True)
+    assert (done.code, f"task {ids[0]} already has this key, and has failed" in done.err) == (0, True)
     done = spawn("email\na\nb\nc\nd\n", "--key", "{email}", name="mail")
     assert (done.code, "2 tasks that have these keys have failed" in done.err) == (0, True)
     assert dura("requeue", path, ids[0]).code == 0

@@ -58,7 +58,7 @@ def test_the_warnings_are_shown_before_and_with_the_answer(dura, orders, path, b
     task_id = parent_of(orders, "hasty", pay_back)
     shown, report = dura("answer", path, task_id), check_deploy(orders.app, store=path)
     done = dura("answer", path, "--filter=step:dura.undo" if by_filter else task_id, "again", "--allow=*")
-    assert "it has called 'pay back' after a failure" in shown.out
+    assert "the task has called 'pay back' after a failure" in shown.out
     assert report.findings == ()
     for text in (shown.out, " ".join(report.again_warnings), done.err):
         assert "although step 'pay back' already ran after its failure" in text

@@ -93,8 +93,8 @@ def test_a_finished_irreversible_step_is_not_called_unfinished(dura, sandbox, ap
     app.engine.cancel_task(task_id=task_id)
     sandbox.drain()
     assert (
-        f"in task {task_id}, 'ship' has had an irreversible effect, but the task was left unfinished past its "
-        "point of no return"
+        f"in task {task_id}, 'ship' has had an irreversible effect, but the task was left unfinished, "
+        "and cannot be undone"
     ) in caplog.text
     page = " ".join(dura("task", app.engine.db_path, task_id).out.split())
     assert "ship took effect, but the task was left unfinished" in page

@@ -31,7 +31,7 @@ def test_a_whole_key_names_one_task_in_commands_and_in_the_monitor(dura, order, 
 def test_a_missing_key_is_never_read_as_an_id_and_a_bare_key_gets_advice(dura, order, path):
     one = order("order:1")
     for key in ("", "order:", one.task_id, "a\0"):
-        assert "has no task with the idempotency key" in dura("cancel", path, f"key={key}").err
+        assert "has no task with the key" in dura("cancel", path, f"key={key}").err
     assert dura("cancel", path, "key=\udcff").code != 0
     assert "'key=order:1'" in dura("cancel", path, "order:1").err
     assert one.status() == "pending"
@@ -74,5 +74,5 @@ def test_a_requeue_by_filter_skips_and_names_a_task_that_has_passed_its_key_on(d
     (new := order("sync")).cancel()
     done = dura("requeue", path, "--filter", "state:cancelled")
     assert (done.code, old.status(), new.status()) == (0, "cancelled", "pending")
-    assert "skipped 1 task whose idempotency key now belongs to a newer task" in done.err
+    assert "skipped 1 task whose task key now belongs to a newer task" in done.err
     assert old.task_id[-8:] in done.err

@@ -43,7 +43,7 @@ def test_the_audit_says_which_pool_has_removed_a_schedule(deploy, engine):
     [entry] = seen(engine, Want(audit_query=AuditQuery())).audit_page.entries
     assert (entry.action, entry.target) == ("delete-schedule", "backup")
     assert entry.actor.startswith("pool ")
-    assert entry.reason == "the code of application shop does not have it"
+    assert entry.reason == "the code of application shop no longer declares it"
 
 
 def test_a_removed_schedule_is_a_problem_while_a_pool_has_it(deploy, engine, clock):

@@ -144,10 +144,10 @@ def test_a_notice_names_the_task_that_it_is_about(site, path):
     failed = site.spawn("broken", meta={"tenant": "Müller"})
     site.work()
     [notice] = site.found(f"meta:dura.notice_of={failed} meta:tenant=Müller")
-    assert f"notice of broken {failed[-8:]} (failed)" in site.shown(notice)
-    assert re.search(r"NOTICE OF *\n  ✗ broken .*no route", site.shown(notice))
+    assert f"notification of broken {failed[-8:]} (failed)" in site.shown(notice)
+    assert re.search(r"NOTIFICATION OF *\n  ✗ broken .*no route", site.shown(notice))
     rows(path, "UPDATE tasks SET notice_of = ? WHERE task_id = ?", "0123abcd", notice)
-    assert "notice of 0123abcd (removed)" in site.shown(notice)
+    assert "notification of 0123abcd (removed)" in site.shown(notice)
 
 
 def test_the_commands_print_all_of_it(path, capsys):

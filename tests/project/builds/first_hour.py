@@ -129,7 +129,7 @@ def test_a_supervisor_replaces_a_killed_process_and_lets_its_task_finish_at_a_st
     kill(int(words("packers")[0]))
     wait_until(lambda: len(words("packers")) == 2 and not exists(int(words("programs")[0])))
     os.killpg(pool.pid, signal.SIGTERM)
-    wait_until(lambda: "are draining, " in Path("log").read_text())
+    wait_until(lambda: "are shutting down, " in Path("log").read_text())
     Path("packed").touch()
     assert pool.wait(60) == 0
     assert evaluate(f"app.engine.get_task({task!r}).state") == "completed"

@@ -108,7 +108,7 @@ def test_a_copy_of_a_copy_names_its_own_original_and_its_kept_work_has_no_name(p
         )
     noted = {"kind": "irreversible", "step_name": f"{kept}second", "restarts": 0, "noted_at": EARLIER}
     insert(path, "dura_discrepancies", task_id="third", **noted)
-    with upgraded(path) as engine, pytest.raises(ActionRefused, match="repeat the work of its original"):
+    with upgraded(path) as engine, pytest.raises(ActionRefused, match="repeat the work of the original task"):
         engine.requeue_task("third", allow=["*"])
     assert rows(path, "SELECT copied_from FROM tasks WHERE task_id = 'third'") == [("second",)]
     assert rows(path, "SELECT step_name FROM dura_discrepancies WHERE task_id = 'third'") == [("",)]

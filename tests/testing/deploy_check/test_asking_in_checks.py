@@ -76,7 +76,7 @@ def test_result_says_that_the_task_asks_and_how_to_answer(sandbox, done, kind, b
     app, handle = asking(sandbox, kind, done, bug)
     now = sandbox.now
     with pytest.raises(
-        EventTimeout, match=r"(?s)It waits for your decision to resume or undo.*adress"
+        EventTimeout, match=r"(?s)It waits for your answer on whether to resume or undo.*adress"
     ) as raised:
         handle.result()
     assert f'app.answer("{handle.task_id}", "again")' in str(raised.value)
@@ -106,7 +106,7 @@ def test_result_names_the_descendant_that_asks_and_no_other_task(sandbox, done):
     [question] = app.engine.open_questions()
     for result in (handle.result, lambda: asyncio.run(handle.aresult())):
         with pytest.raises(
-            EventTimeout, match=rf"(?s)Task {question.task_id} \(order\) waits for your decision.*adress"
+            EventTimeout, match=rf"(?s)Task {question.task_id} \(order\) waits for your answer.*adress"
         ) as raised:
             result()
         assert f'app.answer("{question.task_id}", "again")' in str(raised.value)
@@ -120,7 +120,7 @@ def test_in_immediate_mode_a_task_asks_at_once_and_follows_the_answer(sandbox, d
     app, order = shop(kind, done, "step")
     handle = order.spawn()
     for answer in ("again", "fail"):
-        with pytest.raises(EventTimeout, match="waits for your decision to resume or undo"):
+        with pytest.raises(EventTimeout, match="waits for your answer on whether to resume or undo"):
             handle.result()
         app.answer(handle, answer)
     assert done == ["charge", "pack", "refund"]
@@ -133,7 +133,7 @@ def test_in_immediate_mode_a_task_asks_at_once_and_follows_the_answer(sandbox, d
 def test_check_replay_stops_at_the_question_and_goes_on_after_it(sandbox, done, kind, bug):
     app, order = shop(kind, done, bug)
     handle = sandbox.check_replay(order)
-    with pytest.raises(EventTimeout, match="waits for your decision to resume or undo"):
+    with pytest.raises(EventTimeout, match="waits for your answer on whether to resume or undo"):
         handle.result()
     sandbox.add(shop(kind, done)[0])
     app.answer(handle, "again")

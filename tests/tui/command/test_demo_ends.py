@@ -150,7 +150,7 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
         log.addHandler(complaints)
         wait_until(lambda: len(complaints.messages) > 1)
         log.removeHandler(complaints)
-    assert "the feeder met an error and goes on" in complaints.messages
+    assert "the feeder hit an error, and continues" in complaints.messages
     wait_until(lambda: set(threading.enumerate()) <= threads)
     assert list(folder.iterdir()) == [moved]
     assert capfd.readouterr() == ("", "")

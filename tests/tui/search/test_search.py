@@ -206,7 +206,7 @@ async def test_the_help_begins_with_the_keys_of_the_view_and_finds_requeue(
         assert all(f"{ACTIONS[name].hotkey} {ACTIONS[name].label}" in own for name in ("extend", "release"))
         assert "requeue" not in in_dialog(pilot)
         await pilot.press("slash", *"requeue", "enter")
-        assert "R requeue Resume a failed" in in_dialog(pilot)
+        assert "R requeue Retry a failed" in in_dialog(pilot)
 
 
 def test_the_help_lists_each_action_under_its_name_in_the_last_line() -> None:

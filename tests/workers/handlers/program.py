@@ -73,7 +73,7 @@ class Program:
 
     def wait_until_it_drains(self) -> None:
         """Wait until no process claims any more: the one with an unfinished run has logged it, the others have ended."""
-        self.wait_for("draining, ")
+        self.wait_for("shutting down, ")
         wait_until(lambda: sum(map(exists, self.processes())) <= 1)
 
     def end(self) -> int:

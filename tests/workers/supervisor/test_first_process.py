@@ -62,7 +62,7 @@ def test_orphans_are_reaped_and_one_signal_drains(container, tmp_path, by_termin
         os.write(ours, b"\x03")
     else:
         program.signal_all(signal.SIGTERM)
-    program.wait_for("draining, ")
+    program.wait_for("shutting down, ")
     (tmp_path / "go").touch()
     assert program.end() == 0, program.log
     os.close(ours)

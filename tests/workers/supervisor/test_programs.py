@@ -94,7 +94,7 @@ def test_a_third_ctrl_c_does_not_prevent_giving_back(
     program = start_pool()
     ledger.wait_for("begins")
     program.interrupt()
-    program.wait_for("draining, ")
+    program.wait_for("shutting down, ")
     with plain(path) as other:
         other.execute("BEGIN IMMEDIATE")
         program.interrupt()

@@ -186,9 +186,7 @@ def test_the_older_of_two_large_processes_finishes_its_step_and_the_younger_make
     program = worker("--max-memory=110M", "--grace=0")
     older = outgrow_during("export_async", program, store, ledger)
     younger = outgrow_during("export", program, store, ledger, times=2)
-    program.wait_for(
-        "no more time to finish its running steps: another replacement process is waiting to start"
-    )
+    program.wait_for("although steps are still running: another replacement process is waiting to start")
     ledger.wait_for("exports", 3)
     ledger.go()
     wait_until(lambda: {store.get_task(task).state for task in (older, younger)} == {"completed"})
@@ -432,7 +430,7 @@ def test_why_names_the_call_that_a_task_waits_for(store, path, capsys):
     assert main(["why", str(path), task, "--json"]) == 0
     said = json.loads(capsys.readouterr().out)
     assert said["why"][0]["cause"] == "abandoned"
-    assert "waits until its abandoned step convert has returned, or process host:7 has ended" in said["text"]
+    assert "waits until its timed-out step convert has returned, or process host:7 has ended" in said["text"]
 
 
 def test_blocking_is_excused_twice_at_each_point_of_a_task(engine):

@@ -114,7 +114,7 @@ def test_a_program_that_is_killed_during_a_stop_fails_its_step(
     pool = start(CONVERTING, "1")
     ledger.wait_for("program", 4)
     pool.process.terminate()
-    pool.wait_for("draining, ")
+    pool.wait_for("shutting down, ")
     for program in ledger.pids("program"):
         kill(program)
     assert pool.end() == 0
@@ -166,7 +166,7 @@ def test_failures_count_without_a_signal_and_without_a_program(
     kill(ledger.wait_for("program"))
     wait_until(lambda: films.get_task(converting).state == "failed")
     pool.signal_all(STOP)
-    pool.wait_for("draining, ")
+    pool.wait_for("shutting down, ")
     ledger.go()
     assert pool.end() == 0
     assert films.get_task(waiting).state == "failed"
@@ -195,7 +195,7 @@ def test_programs_and_the_debugger_use_the_terminal_and_its_keys_reach_them(
         program = ledger.wait_for("program")
         assert os.getpgid(program) == os.tcgetpgrp(keyboard)
         os.write(keyboard, b"\x03")
-        pool.wait_for("draining, ")
+        pool.wait_for("shutting down, ")
         assert exists(program)
         os.write(keyboard, b"\x03")
         assert pool.end() == 128 + signal.SIGINT
@@ -213,7 +213,7 @@ def test_a_failure_during_a_drain_counts_if_no_program_was_ever_started(
     pool = start(CONVERTING, "1")
     ledger.wait_for("waiting")
     pool.signal_all(STOP)
-    pool.wait_for("draining, ")
+    pool.wait_for("shutting down, ")
     ledger.go()
     assert pool.end() == 0
     assert films.get_task(waiting).state == "failed"

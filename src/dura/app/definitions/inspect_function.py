@@ -134,9 +134,9 @@ def _context_of(fn: Callable[..., Any], *, is_async: bool) -> str | None:
         return None
     if bases and found.__name__ in _CONTEXTS and not getattr(found, "_is_protocol", False):
         logger.warning(
-            "the parameter %s of %s has the type %s.%s, but gets dura's context because of that name. "
-            "Import %s from dura, "
-            "or move the parameter to another position if it is an argument.",
+            "the parameter %s of %s has the type %s.%s, and dura passes it the task's context because of "
+            "that type's name. Import %s from dura, or move the parameter to another position if it is an "
+            "argument.",
             first.name,
             _name(fn),
             found.__module__,

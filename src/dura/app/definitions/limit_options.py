@@ -299,7 +299,7 @@ def check_shared_key(name: str, own: Limit | Rate | None, other: str, theirs: Li
     if own and theirs and shape_of(own.key) == shape_of(theirs.key) and _numbers(own) != _numbers(theirs):
         raise InvalidValue(
             f"{other} has {theirs}, but {name} has {own}. Tasks with the same key share one "
-            f"{type(own).__name__.lower()}, so give both the same numbers, or different keys."
+            f"{type(own).__name__.lower()}, so give both the same numbers, or give them different keys."
         )
 
 

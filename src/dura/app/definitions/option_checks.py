@@ -110,7 +110,7 @@ def checked_retention(retention: Duration | None, what: str, without: str) -> ti
         isinstance(retention, str) and re.search(r"[^\W\d]|:", retention)
     )
     if seconds <= 0:
-        raise InvalidValue(f"{what} must be more than 0, not {shown(retention)}. None {without}.")
+        raise InvalidValue(f"{what} must be more than 0, not {shown(retention)}. Passing None {without}.")
     if seconds < _MIN_UNITLESS_SECONDS and not has_unit:
         raise InvalidValue(
             f"{what}={shown(retention)} would keep tasks for only {seconds:g} seconds. Give it a unit: "

@@ -281,8 +281,8 @@ def called_twice(what: str, name: str, task_id: str) -> InvalidValue:
     )
     if what == "event":
         advice = (
-            "An event happens only once. For a series, send messages with handle.send(...), and receive them with "
-            'ctx.receive(f"message {n}"); or give each event its own name.'
+            "An event happens only once. For a series of values, send messages with handle.send(...), and "
+            'receive them with ctx.receive(f"message {n}"); or give each event its own name.'
         )
     return InvalidValue(f"{what} {name!r} was called twice in task {task_id}. {advice}")
 

@@ -454,7 +454,7 @@ def _check_function(fn: Callable[..., Any], name: str | None) -> None:
             "make the object inside it."
         )
     if name is None and getattr(fn, "__name__", "<lambda>") == "<lambda>":
-        raise InvalidValue("this function has no name; pass one: app.task(name=...)(function)")
+        raise InvalidValue("this function has no name, so give the task one: app.task(name=...)(function)")
 
 
 def _text(value: Any) -> str:

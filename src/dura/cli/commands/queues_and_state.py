@@ -118,7 +118,7 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
         "Lists the schedules that are declared in code, and then the schedules that were added at run "
         "time. Among the added schedules, those that are overdue, stuck or paused come first. A schedule "
         "becomes overdue if it is due and no running worker spawns its task.\n\n"
-        "A schedule is shown as held while a due time waits for an earlier task. "
+        "A schedule is shown as held if it is due, but waits for its previous task to end. "
         "The column SKIPPED counts the due times that were skipped because the schedule's previous task "
         "had not ended."
     ),
@@ -165,7 +165,7 @@ def _schedule_arguments(parser: ArgumentParser) -> None:
     about=(
         "Acts on one schedule. If nothing changes, the exit code is 1.\n\n"
         "- `pause` stops the schedule from spawning tasks. The pause stays when workers are restarted.\n"
-        "- `resume` ends the pause. The due times that have passed meanwhile are skipped.\n"
+        "- `resume` unpauses the schedule. The due times that have passed meanwhile are skipped.\n"
         "- `run` spawns an extra task now, even if the schedule is paused.\n"
         "- `delete` deletes the schedule, but keeps its tasks. A worker that has the schedule in its code "
         "registers it again when it starts."

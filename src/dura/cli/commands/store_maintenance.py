@@ -71,7 +71,7 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
         "needed. To see what would be removed, and then remove it:\n\n"
         "  dura cleanup orders.db --dry-run\n"
         "  dura cleanup orders.db\n\n"
-        "A removed task can no longer be requeued, and its result is lost. Its idempotency key becomes "
+        "A removed task can no longer be requeued, and its result is lost. Its task key becomes "
         "free, so a later spawn with that key runs the work again. A removed event can be emitted again. "
         "Without --filter, the command does not ask for confirmation.\n\n"
         "--older-than and --before choose another age. A task whose own retention period is longer is "

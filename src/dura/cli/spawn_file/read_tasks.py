@@ -226,7 +226,7 @@ def _table(
         causes |= dict.fromkeys(totals, "looks like a total")
         if causes:
             _refuse(
-                f"{where} has {plural(len(causes), 'row')} that may be no task",
+                f"{where} has {plural(len(causes), 'row')} that may not be a task",
                 *_first_few([f"line {line} {causes[line]}" for line in sorted(causes)]),
                 "Remove such rows. If every row is a task, pass --with-totals.",
             )

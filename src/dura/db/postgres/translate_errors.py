@@ -169,9 +169,8 @@ def no_credentials(path: str, error: Exception) -> Unreachable:
 def commit_unknown(path: str, why: str, code: str) -> CommitUnknown:
     """The error for a connection that broke after a commit was sent. `code` is the SQLSTATE, or empty."""
     return (CommitUnknownAfterTimeout if _is_timeout(code, why) else CommitUnknown)(
-        f"{path}: the connection broke during a commit ({' '.join(why.split())}). Whether the change was "
-        "kept is unknown: "
-        "read it back before repeating the call.",
+        f"{path}: the connection broke during a commit ({' '.join(why.split())}). The change may or may not "
+        "have been stored, so check that before you repeat the call.",
         path=path,
         disconnected=True,
     )

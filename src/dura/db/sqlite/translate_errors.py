@@ -40,7 +40,7 @@ _MESSAGES: Final = {
     sqlite3.SQLITE_LOCKED: "{path} is locked by another connection of this process. Nothing was written. Try again.",
     sqlite3.SQLITE_PROTOCOL: "{path} has too many programs competing for its locks. Nothing was written. Try again.",
     sqlite3.SQLITE_FULL: "the disk that holds {path} is full. Nothing was written. Free some space and try again. "
-    "A large write needs room for twice its size.",
+    "A large write needs free space of twice its size.",
     sqlite3.SQLITE_IOERR: (
         "the disk that holds {path} failed ({name}). The change may not have been written. Check the system "
         "log, and check that {folder} is mounted, has free space and is not a network file system."

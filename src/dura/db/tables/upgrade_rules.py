@@ -52,9 +52,9 @@ class Upgrade:
         """Raise `StoreNeedsUpgrade` if only the command may upgrade a store of this size."""
         if store_bytes > MAX_BYTES_AT_OPENING and not self.is_command:
             raise StoreNeedsUpgrade(
-                f"{path}: an older dura wrote this store. It has {size(store_bytes)}, and opening upgrades "
-                f"only stores of up to {size(MAX_BYTES_AT_OPENING)}. Nothing was changed. Stop all programs "
-                f"that use the store, and run `dura upgrade {quoted_path(path)}`.",
+                f"{path}: an older dura wrote this store. It has {size(store_bytes)}, and dura upgrades a "
+                f"store automatically only up to {size(MAX_BYTES_AT_OPENING)}. Nothing was changed. Stop "
+                f"all programs that use the store, and run `dura upgrade {quoted_path(path)}`.",
                 path=path,
             )
 

@@ -280,7 +280,10 @@ def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
             ("wake",),
         )
         if failing.is_outage:
-            advice = f"save their attempts with `dura pause` until the outage is over; {advice}"
+            advice = (
+                "pause their queue with `dura pause`, so that they do not run out of retries during the "
+                f"outage; {advice}"
+            )
         return _warning(symptom, words + error, view="sleeping", advice=advice, tasks=failing.tasks, **facts)
     facts |= {"view": "failures", "advice": "fix the cause of the failures"}
     if symptom.tasks:

@@ -629,7 +629,7 @@ def _why_unfit(end: Reason, snapshot: Snapshot) -> tuple[str, str]:
     """Return a row's reason and detail for blocked tasks. They omit the cures, which must not be cut."""
     change = next((each.code_change for each in snapshot.deferred if each.name == end.name), None)
     if change is None:
-        return "blocked: the code does not fit", explain.cannot_run(end).partition(". ")[0]
+        return "blocked: incompatible code", explain.cannot_run(end).partition(". ")[0]
     return "blocked: the code has changed", printable(f"{change.called}, ahead of {change.finished}")
 
 

@@ -192,7 +192,7 @@ def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 since=paused.at,
                 view="queues",
                 filter=text_filter(paused.queue),
-                advice="resume the queue with `dura resume`",
+                advice="unpause the queue with `dura resume`",
                 actions=("resume",),
                 subject=paused.queue,
             )

@@ -507,7 +507,7 @@ def discrepancy_problems(snapshot: Snapshot, now: datetime, *, watched: bool = F
         many = (
             f", in the latest of {bound(each.tasks, capped=each.capped)} such tasks" if each.tasks > 1 else ""
         )
-        listing = "`dura status --json` has a filter for the tasks" if many and not watched else ""
+        listing = "`dura status --json` shows a filter that lists the tasks" if many and not watched else ""
         yield Problem(
             kind=Kind.OTHER_ARGUMENTS,
             severity=Severity.WARNING if warns else Severity.NOTICE,
@@ -601,7 +601,7 @@ def _remedy(failures: OpenFailures, snapshot: Snapshot, *, watched: bool) -> exp
         how = "in the requeue dialog" if watched else "with `dura requeue --no-undo`"
         return explain.Remedy(
             f"fix the cause, then requeue {them} to run the remaining undo steps; "
-            f"a task that has undone nothing yet can instead be resumed {how}",
+            f"if no undo step has run yet, you can instead resume the task {how}",
             ("requeue",),
         )
     if len(failures.with_undone_parent) == tasks:

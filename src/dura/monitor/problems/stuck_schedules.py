@@ -109,13 +109,15 @@ def _paused(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             row.name,
             what,
             since=row.paused_at,
-            advice="resume it with `dura schedule PATH resume NAME`",
+            advice="unpause it with `dura schedule PATH resume NAME`",
             subject=row.name,
         )
     for group in (each for each in snapshot.added_schedules if each.paused):
         count = bound(group.paused, capped=group.paused_capped)
         what = "is paused" if group.paused == 1 else "are paused"
-        yield notice(group.task_name, what, count, advice="resume each with `dura schedule PATH resume NAME`")
+        yield notice(
+            group.task_name, what, count, advice="unpause each with `dura schedule PATH resume NAME`"
+        )
 
 
 def _removed(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
@@ -148,12 +150,12 @@ def _stuck(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     warning = partial(_problem, Kind.SCHEDULE_STUCK, advice=advice, actions=("cancel",))
     for row in (row for row in snapshot.schedules if row.stuck and not row.added):
         if row.held_since is not None:
-            what = f"has held a due time for {ago(row.held_since, now)}: its earlier tasks take too long"
+            what = f"has been held back for {ago(row.held_since, now)}: its earlier tasks take too long"
             problem = warning(
                 row.name,
                 what,
                 since=row.held_since,
-                advice=f"{advice}; to drop the held times, pause and resume the schedule",
+                advice=f"{advice}; to drop the delayed runs, pause and unpause the schedule",
             )
             if row.held_for is None:
                 yield replace(problem, actions=())
@@ -168,9 +170,9 @@ def _stuck(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     for group in (each for each in snapshot.added_schedules if each.stuck):
         count = bound(group.stuck, capped=group.stuck_capped)
         what = (
-            "keeps holding or skipping due times: its previous task has"
+            "keeps being delayed or skipped: its previous task has"
             if count == "1"
-            else "keep holding or skipping due times: their previous tasks have"
+            else "keep being delayed or skipped: their previous tasks have"
         )
         yield warning(group.task_name, f"{what} not ended", count)
 

@@ -69,15 +69,18 @@ def unsettled_problem(holdup: Holdup, store: str, now: datetime) -> Problem:
     if is_doubt := end.cause is Cause.QUESTION:
         sentence = f"asks whether step {end.subject!r} took effect"
         reason, detail = f"needs you: did {end.subject} happen?", "it began, and has no result"
-        advice = f"check with the step's service, and answer the question that `dura answer {task}` shows"
+        advice = (
+            f"check with the service that the step calls, then run `dura answer {task}` to see the choices"
+        )
     else:
         descendant = short_id(end.subject)
         sentence = (
-            f"has waited {ago(end.since, now)} with its undo steps for its descendant {end.note} {descendant}"
+            f"cannot run its undo steps yet: it has waited {ago(end.since, now)} for child task {end.note} "
+            f"{descendant}"
         )
         reason, detail = "its undo steps are held up", f"by {end.note} {descendant}"
         # No advice to cancel the descendant, since it may be about to settle an irreversible step.
-        advice = f"the undo steps run once that descendant has ended; `dura why {task}` says what holds it up"
+        advice = f"the undo steps run once that child has ended; `dura why {task}` says what holds it up"
     return Problem(
         kind=Kind.QUESTIONS if is_doubt else Kind.STUCK,
         severity=Severity.WARNING,

@@ -64,7 +64,7 @@ UNREACHED_ADVICE: Final = (
 
 
 NOT_TO_RESUME: Final = (
-    "an ancestor has begun to undo, so nothing can be resumed; if the work is still wanted, "
+    "a parent task has begun its undo steps, so this task cannot resume; if the work is still wanted, "
     "start a copy with "
     "`dura rerun`"
 )
@@ -201,7 +201,7 @@ def task_sentence(detail: TaskDetail, now: datetime) -> Cell:
     if task.is_stopping:
         more += "; the task was cancelled, and runs any undo steps once its function has stopped"
     if detail.holds_schedule is not None:
-        more += f"; schedule {detail.holds_schedule} holds its due times until the task has ended"
+        more += f"; schedule {detail.holds_schedule} is held back until the task has ended"
     ended = printable(
         f"{task.name} {short_id(task.task_id)} ended {ago(task.ended_at, now)} ago: {task.state}"
     )
@@ -295,7 +295,7 @@ def _link(reason: Reason) -> Cell:
         case Cause.CHILDREN:
             return cell("waits for its child")
         case Cause.TASK if reason.note:
-            return cell("waits with its undo steps for its descendant")
+            return cell("cannot run its undo steps yet: it is waiting for child task")
         case _:
             return cell("waits for")
 
@@ -353,7 +353,7 @@ def predicate(reason: Reason, now: datetime) -> Cell:
 def _plain_predicate(reason: Reason, since: str, left: str) -> str:
     subject, process = printable(reason.subject), printable(worker_process(reason.subject))
     at_most, note = f", for at most {left} more" if left else "", one_line(reason.note)
-    abandoned = f"abandoned step {subject}" if subject else "timed-out function"
+    abandoned = f"timed-out step {subject}" if subject else "timed-out function"
     queue, count = printable(reason.queue), number(reason.count or 0)
     takeover = (
         f"within seconds (at the latest in {left})"
@@ -499,8 +499,8 @@ def doubt_advice(steps: Sequence[str]) -> str:
     condition = f"{any_of(steps)} had no effect" if len(steps) == 1 else several
     return (
         f"answer `fail` only if {condition}, because `fail` runs the undo steps; `again` resumes the "
-        "task, even if it was cancelled, and may repeat the step with the same idempotency key; `dura "
-        "set-result` says that the step has happened, and does not repeat it"
+        "task, even if it was cancelled, and may repeat the step with the same idempotency key; if the step "
+        "did take effect, record its result with `dura set-result` instead"
     )
 
 
@@ -532,7 +532,7 @@ def ended_advice(detail: TaskDetail, path: str) -> str:
             "; a requeue without --no-undo runs its undo steps" if detail.can_skip_undo else ""
         )
     if task.activity.is_outdated and task.state == State.FAILED:
-        key = "its idempotency key" if task.idempotency_key else "its parent's idempotency key"
+        key = "its task key" if task.idempotency_key else "its parent's task key"
         return (
             f"a later task has taken over {key}; check whether the later task did or replaced this "
             "work, and requeue this task only if it did not"
@@ -573,7 +573,7 @@ def _next_action(detail: TaskDetail, path: str) -> str:
             f"`{answer} {'fail' if end.undone_parent else 'again'}`"
         )
     if end.cause is Cause.QUESTION:
-        return f"{advice(end)} with `{answer} ANSWER`; omit ANSWER to see the valid answers"
+        return f"{advice(end)} with `{answer} ANSWER`; omit ANSWER to see the choices"
     if (
         first.cause is Cause.CANNOT_RUN
         and first.note

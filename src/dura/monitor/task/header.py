@@ -104,8 +104,8 @@ def page_status(detail: TaskDetail, now: datetime) -> Cell:
     task, failed = detail.task, failed_attempt(detail)
     [(state, style)] = cells.task_state(task)
     if is_unfit(detail):
-        why = "the code has changed" if detail.code_change else "the code does not fit"
-        doing = [cell(f"{why}; the task resumes once the code fits")]
+        why = "the code has changed" if detail.code_change else "incompatible code"
+        doing = [cell(f"{why}; the task resumes once you deploy a fix")]
     elif task.ended_at:
         error = error_headline(failed.failure_reason or "")[0] if failed else EMPTY
         lasted = (
@@ -372,7 +372,7 @@ def _remarks(detail: TaskDetail, *, with_key: bool) -> list[Cell]:
             cell(f"{plural(unread, 'message')} {'never read' if task.ended_at else 'unread'}", "yellow")
         )
     if noted:
-        remarks.append(cell(f"{noted} {'discrepancy' if noted == 1 else 'discrepancies'}", "yellow"))
+        remarks.append(cell(f"{plural(noted, 'thing')} to check", "yellow"))
     if task.idempotency_key and with_key:
         remarks.append(_noted("key", task.idempotency_key))
     if task.debounce is not None:

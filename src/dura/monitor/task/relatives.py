@@ -171,7 +171,7 @@ def whose(detail: TaskDetail) -> Cell:
     elif detail.copied_from is not None:
         return cell(f"   copy of {printable(short_id(detail.copied_from))}", FAINT)
     elif detail.notice_of is not None:
-        relation, task_id, other = "notice of", detail.notice_of, detail.reported
+        relation, task_id, other = "notification of", detail.notice_of, detail.reported
     else:
         return EMPTY
     if other is None:
@@ -207,7 +207,7 @@ def relative_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     """Yield sections for the task that this one is a notice of, for its parent, and for its descendants."""
     parent, reported = detail.parent, detail.reported
     if reported is not None and (parent is None or parent.task_id != reported.task_id):
-        yield from (section("NOTICE OF"), _relative(reported, "", reported.state, now))
+        yield from (section("NOTIFICATION OF"), _relative(reported, "", reported.state, now))
     if parent is not None:
         yield from (section("PARENT"), _relative(parent, "", parent.state, now))
     if detail.family is None:
@@ -230,7 +230,7 @@ def elder_rows(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     elders = {each.task_id: each for each in (detail.reported, detail.parent) if each is not None}
     for task in elders.values():
         fact = _relative(task, "", task.state, now)
-        relation = "parent " if task is detail.parent else "notice of "
+        relation = "parent " if task is detail.parent else "notification of "
         yield replace(fact, cells=row((("↑ ", FAINT), (relation, FAINT), *fact.cells[0][2:]), fact.cells[1]))
 
 

@@ -231,7 +231,7 @@ def _present(steps: dict[str, Fact], detail: TaskDetail, now: datetime) -> Itera
         called = printable(detail.code_change.called) if detail.code_change else "the code"
         shown = row(
             (("■ ", "bold red"), (called, "")),
-            cell("not called" if detail.code_change else "does not fit", "red"),
+            cell("not called" if detail.code_change else "incompatible", "red"),
         )
         yield Fact(BLOCKED, shown, spans=span(Bar.BLOCKED, now), is_live=True)
     elif any(fact.is_live for fact in steps.values()):

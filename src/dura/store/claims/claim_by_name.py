@@ -188,7 +188,7 @@ def _page(
     for statement in (_FROM_THE_TOP,) if place is None else _FROM_A_PLACE:
         if rows := connection.execute(statement, values).fetchall():
             if any(tuple(map(type, row[:3])) != (int, str, int) for row in rows):
-                raise TypeError("a pending run holds a value of a wrong type")
+                raise TypeError("a pending run has a stored value of the wrong type")
             return list(map(_Pending._make, rows))
     return []
 

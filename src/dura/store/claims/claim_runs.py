@@ -214,7 +214,7 @@ def claim(tx: Transaction, requests: Sequence[ClaimRequest]) -> list[ClaimRow]:
     for request, row in zip(requests, rows, strict=False):
         fields = row[:_WIDTH]
         if tuple(map(type, fields)) != _TYPES:
-            raise TypeError("a pending run, or its task, holds a value of a wrong type")
+            raise TypeError("a pending run, or its task, has a stored value of the wrong type")
         made = tuple.__new__(ClaimRow, (*fields, request.worker_id, wanted.lease_seconds, expires_at))
         if wanted.names is not None and made.name not in wanted.names:
             break

@@ -95,7 +95,7 @@ NEXT_DUE: Final = f"""
 """  # noqa: S608 - a constant
 """Selects whether a due time or the end of a lease is damaged, and the earliest of them."""
 
-_DAMAGED_TIME: Final = "the end of a lease, or a due time, is not a time"
+_DAMAGED_TIME: Final = "the stored end of a lease, or a stored due time, is not a valid time"
 
 
 def check_due(tx: Transaction) -> bool:
@@ -239,9 +239,10 @@ def _poison_reason(reclaims: int, max_reclaims: int, worker: str) -> str:
         {
             "type": "PoisonRun",
             "message": f"the lease of this attempt ran out {reclaims} time(s), more than max_reclaims={max_reclaims} "
-            f"allows; the last worker to hold it was {worker}. Its process was killed or hung each time: look for "
-            "out-of-memory kills, crashes and calls that have overrun their time there, then requeue the task. "
-            "If it has run undo steps, that repeats all its steps.",
+            f"allows; the last worker to hold it was {worker}. Its process was killed or hung each time: "
+            "check that worker's log for out-of-memory kills, crashes and calls that exceeded their "
+            "timeout, then requeue the task. If the task has run undo steps, a requeue repeats all its "
+            "steps.",
         }
     )
 

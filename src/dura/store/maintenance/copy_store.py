@@ -95,7 +95,7 @@ class Copy:
             except (NotStorable, DamagedValue) as error:
                 _write(source, mark, partial(set_mark, mark=None))
                 raise ActionRefused(
-                    f"{error}\nThe copy was aborted, and {source.path} accepts work again."
+                    f"{error}\nThe copy was aborted, and {source.path} accepts writes again."
                 ) from error
             _write(source, mark, partial(set_mark, mark=mark._replace(stage="moved")))
 

@@ -129,7 +129,7 @@ _EXCEPTIONS: Final = {
             END""",  # noqa: S608 - constants
     "a child names its parent and the step that spawned it": """
         SELECT task_id FROM tasks WHERE (parent_id IS NULL) != (parent_step IS NULL) OR parent_id = task_id""",
-    "a poll knows when it has asked, and when it asks again": f"""
+    "a poll records the times of its last and next calls": f"""
         SELECT task_id || '/' || step_name FROM waits WHERE kind = '{WaitKind.POLL}'
             AND (asked_at IS NULL OR timeout_at IS NULL)""",  # noqa: S608 - constants
     "every wait belongs to its task's latest run": """
@@ -138,7 +138,7 @@ _EXCEPTIONS: Final = {
     "no wait outlives its task's end": """
         SELECT w.task_id || '/' || w.step_name FROM waits w JOIN tasks t ON t.task_id = w.task_id
         WHERE t.state IN ('completed', 'failed', 'cancelled')""",
-    "a step that has its outcome waits no more": """
+    "a finished step has no wait": """
         SELECT w.task_id || '/' || w.step_name FROM waits w JOIN checkpoints c
         ON c.task_id = w.task_id AND c.checkpoint_name = w.step_name""",
     # Cleanup removes a task with very many rows before those rows, and a chore names it meanwhile.
@@ -158,29 +158,29 @@ _EXCEPTIONS: Final = {
         SELECT DISTINCT task_id FROM dura_failed_calls c
             WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id)
         AND task_id NOT IN (SELECT subject FROM dura_chores WHERE kind = 'removal')""",
-    "every discrepancy belongs to a task": """
+    "every row of dura_discrepancies belongs to a task": """
         SELECT DISTINCT task_id FROM dura_discrepancies d
             WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = d.task_id)
         AND task_id NOT IN (SELECT subject FROM dura_chores WHERE kind = 'removal')""",
-    "no more tasks have a place than their limit allows": """
+    "no more tasks hold a slot than their limit allows": """
         SELECT limit_key FROM tasks WHERE has_place = 1 AND terminal_at IS NULL
         GROUP BY limit_key HAVING count(*) > max(limit_count)""",
-    "a task with a limit runs only with a place": """
+    "a task with a limit runs only if it holds a slot": """
         SELECT task_id FROM tasks WHERE limit_key IS NOT NULL AND has_place IS NULL
         AND (deadline_at IS NULL OR limit_only_running = 1) AND state IN ('pending', 'running')""",
-    "a task that counts only while it runs has no place while it sleeps": """
+    "a task whose limit has only_running=True holds no slot while it sleeps": """
         SELECT task_id FROM tasks WHERE limit_only_running = 1 AND has_place = 1 AND state = 'sleeping'""",
-    "a task waits for a place only while another one has it": f"""
+    "a task waits for a slot only while another task holds it": f"""
         SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id
             WHERE w.kind = '{WaitKind.LIMIT}' AND NOT EXISTS (
             SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)
         AND (SELECT 1 {SLOTS_OF_KEY} = t.limit_key LIMIT 1) IS NULL""",  # noqa: S608 - constants
-    "a wait for a place has a position in its line": f"""
+    "a task that waits for a slot has a position among the waiting tasks": f"""
         SELECT task_id FROM waits WHERE kind = '{WaitKind.LIMIT}' AND (line_queue IS NULL OR line_priority IS NULL)""",  # noqa: S608 - a constant
-    "a wait for a rate limit has a turn, and knows its rate": f"""
+    "a wait for a rate limit has a reserved time and a rate": f"""
         SELECT task_id || '/' || step_name FROM waits WHERE kind = '{WaitKind.RATE}'
             AND (timeout_at IS NULL OR rate IS NULL)""",  # noqa: S608 - constants
-    "a debounced task knows its longest delay, and how many spawns it stands for": """
+    "a debounced task records its longest delay, and how many spawns it combines": """
         SELECT task_id FROM tasks WHERE debounce_key IS NOT NULL
             AND (debounce_until IS NULL OR COALESCE(debounce_spawns, 0) < 1)""",
     "only one task of a name has a debounce key": """
@@ -201,7 +201,7 @@ _EXCEPTIONS: Final = {
         SELECT task_id || '/' || number FROM dura_messages
         WHERE (read_at IS NULL AND COALESCE(step_name, refusal) IS NOT NULL)
             OR (step_name IS NOT NULL AND refusal IS NOT NULL)""",
-    "a message on offer was set aside, and its task knows that": """
+    "a message that is offered again was set aside, and its task records that": """
         SELECT task_id || '/' || number FROM dura_messages m
             WHERE COALESCE(refused_by, offered_until, wake_at) IS NOT NULL AND (
             refusal IS NULL OR refused_by IS NULL OR offered_until IS NULL
@@ -218,7 +218,7 @@ _EXCEPTIONS: Final = {
         AND (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id) IS NOT NULL""",  # noqa: S608 - a constant
     "an item has a value, or withdraws earlier ones": """
         SELECT task_id || '/' || number FROM dura_items WHERE (value IS NULL) = (since IS NULL) OR since >= number""",
-    "a task knows that it has items": """
+    "a task with stream items is marked as having them": """
         SELECT task_id FROM (SELECT DISTINCT task_id FROM dura_items) owners
         WHERE (SELECT 1 FROM tasks t WHERE t.task_id = owners.task_id AND t.has_items IS NULL) IS NOT NULL""",
     "a task has used no more attempts than it was granted": """

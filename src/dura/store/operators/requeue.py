@@ -94,7 +94,7 @@ def requeue(tx: Transaction, task_id: str, seen: Seen, by: Actor, rewind: Rewind
     elif ending is not None:
         ref, after = (
             _resume_undoing(tx, task, ending, past.reason),
-            f"{State.PENDING}, to undo the rest of its steps",
+            f"{State.PENDING}, to run its remaining undo steps",
         )
     elif has_ended:
         [(ref, after)] = resume(tx, [past], rewind)
@@ -207,7 +207,10 @@ def _retry_now(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     task_id, run = task.task_id, task.run
     if by.bulk is not None:
         # The pause may be a `RetryAfter`, which many tasks must not override at once.
-        why = f"it pauses before a retry, so it is only requeued by itself: `dura requeue PATH {task_id}`"
+        why = (
+            "it waits for a retry, so a bulk requeue skips it. To retry it now, run `dura requeue PATH "
+            f"{task_id}`"
+        )
         raise task.refused("requeue", why)
     step_attempts.make_due(tx, task_id)
     tx.execute("UPDATE dura_calls SET failures = 0 WHERE task_id = ?", (task_id,))

@@ -25,7 +25,7 @@ lazy from dura.records.action_previews import Plan
 
 _MAX_NAMED_STEPS: Final = 8
 
-_IN_DOUBT: Final = "it asks whether a step took effect. `dura answer PATH {}` shows what each answer does"
+_IN_DOUBT: Final = "it asks whether a step took effect. Run `dura answer PATH {}` to see the choices"
 
 _PARENT: Final = """
     SELECT p.task_id, t.parent_step, p.state, p.last_attempt_run
@@ -39,7 +39,7 @@ def objection(connection: Connection, task: Task, rewind: Rewind) -> str | None:
         return _objection_to_waking(connection, task, rewind)
     if task.replaced_at:
         return (
-            "a requeue of its parent has replaced it, so a new task does its work. To do that work "
+            "its parent was requeued, and has spawned a new task in its place. To do that work "
             f"once more, run `dura rerun PATH {task.task_id}`"
         )
     if not rewind.undoes:
@@ -49,9 +49,12 @@ def objection(connection: Connection, task: Task, rewind: Rewind) -> str | None:
     if (ending := task.read_ending()) is None:
         return None
     if rewind.from_step is not None:
-        return "its steps were undone, so it can only start from scratch. Omit --from-step (`from_step` in Python)"
+        return (
+            "its undo steps have run, so it can only start from scratch. Omit --from-step (`from_step` in "
+            "Python)"
+        )
     if ending.is_undone and ending.irreversible and rewind.keeps_steps:
-        work = repr(ending.irreversible[-1]) if ending.irreversible[-1] else "the work of its original"
+        work = repr(ending.irreversible[-1]) if ending.irreversible[-1] else "the work of the original task"
         return (
             f"its undo steps have run, and a new task would repeat {work}, which is irreversible. "
             "To repeat that step anyway, requeue with --from-scratch (`keep_checkpoints=False` in Python)"
@@ -123,7 +126,7 @@ def require(
     if repeats:
         harms.append(f"undo steps have run, so a new task would repeat the finished {_listed(repeats)}")
     if ignores:
-        harms.append(f"it would go on as if {_listed(ignores)} had not run after the failure")
+        harms.append(f"{_listed(ignores)} already handled the failure, and a requeue would ignore that")
     if harms:
         steps = list(dict.fromkeys((*repeats, *ignores)))
         patterns = steps if len(steps) <= _MAX_NAMED_STEPS else ["*"]
@@ -178,8 +181,8 @@ def _objection_to_resuming(connection: Connection, task: Task, rewind: Rewind) -
     )
     if why is None and rewind.goes_back:
         return (
-            "it would repeat steps that were not undone. With --no-undo, a task can only resume with all "
-            "its finished steps kept"
+            "it would repeat steps that were not undone. --no-undo cannot be combined with --from-step or "
+            "--from-scratch"
         )
     return why
 
@@ -214,11 +217,11 @@ def _objection_to_waking(connection: Connection, task: Task, rewind: Rewind) -> 
             "it has yet to run its undo steps. Requeue it without --from-step or --from-scratch to run them"
         )
     if state == State.RUNNING:
-        return "a worker is looking at it. Try again in a moment"
+        return "a worker is checking whether it can run the task. Try again in a moment"
     if asking is None and not rewind.goes_back:
         return (
-            f"it waits for corrected code. Deploy that and run `dura wake PATH {task.task_id}`, or "
-            f"repeat the call that no longer fits with `dura requeue PATH {task.task_id} --from-step STEP`"
+            f"it waits for corrected code. Deploy that and run `dura wake PATH {task.task_id}`, or repeat "
+            f"the incompatible step with `dura requeue PATH {task.task_id} --from-step STEP`"
         )
     if asking is not None and asking.doubts and not rewind.is_answer:
         return _IN_DOUBT.format(task.task_id)
@@ -235,7 +238,8 @@ def _not_stopped(connection: Connection, task: Task) -> str:
         return _IN_DOUBT.format(task_id)
     if task.pauses_before_retry:
         return (
-            f"it pauses before a retry, so it takes no options. `dura requeue PATH {task_id}` retries it now"
+            "it waits for a retry, so it can be requeued only without options. `dura requeue PATH "
+            f"{task_id}` retries it now"
         )
     advice = f"`dura why PATH {task_id}` says what it is doing"
     if task.state == State.COMPLETED:
@@ -243,8 +247,8 @@ def _not_stopped(connection: Connection, task: Task) -> str:
     elif task.sleep_cause in WAKEABLE:
         advice = f"`dura wake PATH {task_id}` runs it now"
     return (
-        f"it is {task.state}, and only tasks that have failed, were cancelled, wait for you or pause "
-        f"before a retry can be requeued. {advice}"
+        f"it is {task.state}, and only tasks that have failed, were cancelled, or wait for you or for a "
+        f"retry can be requeued. {advice}"
     )
 
 

@@ -161,28 +161,30 @@ class _Original:
         connection, task_id = self._connection, self.task.task_id
         handled = {each.step for each in self.kept if each.kind == OutcomeKind.FAILED_RESULT}
         for each in self.kept:
-            from_there = f"Rerun from {each.step!r} or an earlier step, if that work may be repeated"
+            from_there = f"Rerun from {each.step!r} or an earlier step, if it is safe to repeat that work"
             if each.kind == OutcomeKind.GROUP:
-                yield f"the tasks of the map {each.step!r} belong to the original. {from_there}"
+                yield f"the tasks of the map {each.step!r} belong to the original task. {from_there}"
             has_ended = each.child_state and result_step(each.step) in handled
             if each.child_id and each.child_state != State.COMPLETED and not has_ended:
                 shared = f"it would share the child {each.child_id}, which is {each.child_state or 'removed'}"
                 yield f"{shared}. {from_there}{', or let the child complete' if each.child_state else ''}"
             if found := self.id_in(each.step):
                 advice = (
-                    f"If that work may be repeated, {_ALL_STEPS}" if each.kind in NOT_STEPS else from_there
+                    f"If it is safe to repeat that work, {_ALL_STEPS}"
+                    if each.kind in NOT_STEPS
+                    else from_there
                 )
                 if each.call == CallKind.EVENT:
                     advice += (
                         ". If the call waits for an event, you must then emit that event again, under the "
                         "name that `dura task` shows for the copy"
                     )
-                yield f"the name {each.step!r} {found}, so that call could be repeated. {advice}"
+                yield f"the name {each.step!r} {found}, so the copy could repeat that call. {advice}"
         for awaited in self.awaited():
             if read_task(connection, awaited) is None:
                 yield (
                     f"the copy would wait for task {awaited}, which was removed. Rerun from the step that spawned "
-                    "it, if that work may be repeated"
+                    "it, if it is safe to repeat that work"
                 )
         for each in self.repeated[1:]:
             if (
@@ -191,12 +193,12 @@ class _Original:
             ):
                 yield (
                     f"step {each.step!r} ran at the same time, so the copy would repeat it too. Rerun from a step "
-                    "that finished before both began, if they may both be repeated"
+                    "that finished before both began, if it is safe to repeat both"
                 )
         for call in unstored_calls(connection, task_id, self._first.at):
             yield (
-                f"the copy would repeat {call}, which was made between steps and has no stored outcome. If that "
-                f"may be repeated, {_ALL_STEPS}"
+                f"the copy would repeat {call}, which was made between steps and has no stored outcome. If "
+                f"it is safe to repeat that call, {_ALL_STEPS}"
             )
         for parent in undone_ancestors(
             lambda *query: connection.execute(*query).fetchall(), [task_id]

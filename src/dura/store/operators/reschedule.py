@@ -115,7 +115,8 @@ def warning(connection: Connection, task_id: str) -> str:
     ).fetchone() or (None, None)
     if start and (waiting := _first_to_give_up(connection, task_id, "w.timeout_at", start)):
         return (
-            f"task {waiting[0]} stops waiting for task {task_id} at {waiting[1]}, before that task can start."
+            f"task {waiting[0]} stops waiting for task {task_id} at {waiting[1]}, which is before the new "
+            "start time."
         )
     if is_in_fixed_line:
         return (
@@ -134,7 +135,7 @@ def _objection_to_start(connection: Connection, task: Task, start: str, seconds:
         deadline = add_seconds(task.enqueue_at, seconds)  # The task gets that deadline from its first worker.
     is_retry = task.sleep_cause == SleepCause.BACKOFF
     if not is_retry and (task.has_begun or task.ending is not None):
-        return "it has started, and is not in the pause before a retry, so change only its priority."
+        return "it has started, and is not waiting for a retry, so you can change only its priority."
     if not is_retry and task.debounce_key is not None:
         return "it is debounced, so its next spawn would move it again. `dura wake` starts it now."
     if deadline is not None and start >= deadline:

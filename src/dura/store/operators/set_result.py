@@ -132,7 +132,7 @@ def set_result(
     step = next((each for each in steps if name in (each.name, each.first_name)), None)
     why = _UNDOING if task.ending is not None else _REFUSED_IN.get(task.state)
     if task.replaced_at:
-        why = "a requeue of its parent has replaced it, so a new task does its work."
+        why = "its parent was requeued, and has spawned a new task in its place."
     is_busy = why is not None and task.state not in TERMINAL
     if why is None:
         why = _unknown(tx, task, steps, asking) if step is None else _objection(tx, task, step, steps, asking)
@@ -193,8 +193,8 @@ def _owner(tx: Transaction, task: Task, step: str, action: str) -> Task:
         return task
     if len(owners) > 1:
         why = (
-            f"it asks about this step of {len(owners)} descendants. Name each of them instead, as in "
-            f"`dura set-result PATH {owners[0]}`. The question has their ids."
+            f"{len(owners)} of its descendants have a step with this name in doubt. Set the result on each "
+            f"of them instead, as in `dura set-result PATH {owners[0]}`. The question has their ids."
         )
         raise task.refused(action, why)
     return find_task(tx, owners[0])

@@ -65,7 +65,7 @@ def _check_lease(tx: Transaction, run_id: str, seen: int) -> None:
     if row is None or row == (State.RUNNING, seen):
         return
     state, token = row
-    what = f"it {other_claim(token, seen)}" if token != seen else "its claim has ended"
+    what = f"it {other_claim(token, seen)}" if token != seen else "its worker no longer holds it"
     raise ActionRefused(
         f"cannot extend the lease of run {run_id}: {what}, and it is {state}. Refresh and retry.",
         present=state,
@@ -94,7 +94,9 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
         elif waits and kind != WaitKind.EVENT:
             what = _INSTEAD_OF_WAKING.get(kind, "waits in a step: `dura why` shows what it waits for")
         raise task.refused(
-            "wake", f"it {what}. Waking only shortens a start delay, a retry delay or a deferral."
+            "wake",
+            f"it {what}. Waking only shortens a start delay, a retry delay, or the delay after a worker "
+            "could not run the task.",
         )
     run = task.run
     step_attempts.make_due(tx, task_id)

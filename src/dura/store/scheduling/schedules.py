@@ -199,7 +199,7 @@ def register(
         old = None if name in definitions else _decoded(name, added, text)
         if old is not None and old.belongs_to(app, task_names):
             pool = f"pool {socket.gethostname()}:{os.getpid()}"
-            delete(tx, name, Actor(actor=pool, reason=f"the code of application {app} does not have it"))
+            delete(tx, name, Actor(actor=pool, reason=f"the code of application {app} no longer declares it"))
     return [register_one(tx, app, task_names, name, definition) for name, definition in definitions.items()]
 
 
@@ -224,7 +224,7 @@ def register_one(
     _lock(tx, name)
     if added and fetch(tx.connection, "SELECT 1 FROM dura_schedules WHERE name = ? AND added = 0", (name,)):
         raise InvalidValue(
-            f"workers have registered the schedule {name!r} from their code. Choose another name, or "
+            f"the schedule {name!r} is already declared in the workers' code. Choose another name, or "
             "remove the schedule from the code and run `dura schedule PATH delete NAME`"
         )
     timing, task = definition
@@ -246,7 +246,7 @@ def register_one(
             if is_own:
                 whose = f"was added at run time, for the task {old.task.task_name!r}"
             elif old.app == app:
-                whose = f"spawns {old.task.task_name!r} for an application that has none of this one's tasks"
+                whose = f"spawns {old.task.task_name!r} for another application"
             raise InvalidValue(
                 f"the schedule {name!r} {whose}. Choose another name, or first run `dura schedule PATH "
                 "delete NAME`"

@@ -89,14 +89,14 @@ def holder_of_key(
             )
         elif task_id == new.parent_id and (new.new_if_ended or new.delay_seconds or new.not_before):
             tx.warnings += (
-                f"{name}: nothing was spawned, because the spawning task {task_id} holds that key "
-                "itself until it ends. To make a task repeat, give its function a `Context` "
-                "parameter, and call `ctx.sleep` and then `ctx.restart`.",
+                f"{name}: nothing was spawned, because the spawning task {task_id} has that key itself, and "
+                "keeps it until it ends. To make a task repeat, give its function a `Context` parameter, "
+                "and call `ctx.sleep` and then `ctx.restart`.",
             )
         is_replay = kept_for == new.kept_for
     if existing_name not in (name, new.former_name):
         raise KeyConflict(
-            f"the idempotency key {key!r} already belongs to task {task_id}, which is named "
+            f"the task key {key!r} already belongs to task {task_id}, which is named "
             f"{existing_name!r}, not {name!r}. Nothing was spawned; put the task's name into the key, "
             f"for example {f'{name}:{key}'!r}."
         )

@@ -66,7 +66,8 @@ def _spawn(
         return
     if refusal := _refusal(tx, rule):
         logger.error(
-            "%s: task %s should cause a notice of kind `%s`, but the notice task cannot be spawned: %s",
+            "%s: task %s should cause a notification of kind `%s`, but the notification task cannot be "
+            "spawned: %s",
             name,
             task_id,
             kind,
@@ -110,8 +111,8 @@ def _refusal(tx: Transaction, rule: dict[str, Any]) -> str | None:
         )
     if not -(2**63) <= rule["priority"] < 2**63:
         return (
-            "the stored priority of the notice is out of range. Restart a worker to register the "
-            "notice again."
+            "the stored priority of the notification task is out of range. Restart a worker to register "
+            "that task again."
         )
     return None
 

@@ -261,6 +261,7 @@ def check_holder(tx: Transaction, task_id: str, step: str, holder: Holder) -> Le
         if not latest or state not in LIVE:
             raise
         return LeaseLost(
-            f"{error} Only the result of step {step!r} was stored, since the run can still continue."
+            f"{error} The result of step {step!r} was stored anyway, so that the next worker does not "
+            "repeat it."
         )
     return None

@@ -247,8 +247,9 @@ def refuse_if_undone(connection: Connection, task_id: str) -> None:
     found = undone_ancestors(lambda sql, values: connection.execute(sql, values).fetchall(), [task_id])
     if found:
         raise ActionRefused(
-            f"cannot resume task {task_id}: its ancestor {found[task_id]} has begun to run its undo steps, so "
-            "this work may have been refunded. If it is still wanted, start a copy with `dura rerun`."
+            f"cannot resume task {task_id}: its ancestor {found[task_id]} has begun to run its undo steps, "
+            "which may have reversed this task's work. If you still need that work, start a copy with `dura "
+            "rerun`."
         )
 
 

@@ -80,7 +80,7 @@ def ask(tx: Transaction, failed: Run, run_id: str, reason: str, *, is_undoing: b
     # refund.
     handlers = ", ".join(map(repr, handled_in(why)))[:_MAX_MESSAGE_CHARS]
     so_far = (
-        f"No undo step has run, but it has called {handlers} after a failure"
+        f"No undo step has run, but the task has called {handlers} after a failure"
         if handlers
         else "Nothing was undone"
     )
@@ -91,23 +91,22 @@ def ask(tx: Transaction, failed: Run, run_id: str, reason: str, *, is_undoing: b
         first = f"runs the new step {why['needs']!r} and " if "needs" in why else ""
         text = (
             f"Try again to undo? The task has stopped{error}\n"
-            f'Correct the function, and "{AGAIN}" {first}replays it to run all undo steps. "{FAIL}" runs only the '
-            "undo steps that it reaches, and leaves the others to you."
+            f'Correct the function first. Then "{AGAIN}" {first}replays it to run all undo steps. "{FAIL}" '
+            "runs only the undo steps that the function reaches, and you do the others manually."
         )
     elif doubts:
         _record_doubts(tx, failed, run_id, why, doubts)
         record_question(tx, doubts)
         what = "It is irreversible, and its" if any(each.is_irreversible for each in doubts) else "Its"
         again = (
-            "may repeat the step with the same key"
+            "may repeat the step with the same idempotency key"
             if all(each.is_irreversible for each in doubts)
             else "the task then asks for the step's result"
         )
         text = (
             f"Has {_listed(doubts, failed.task_id, 'or')} happened? {what} outcome is unknown.\n"
-            f'If not, "{FAIL}" runs the undo steps. If so, or to try it again, "{AGAIN}" resumes the task, '
-            "even if it was cancelled, "
-            f"and {again}. To go on without repeating it, give it its result with `dura set-result`.\n"
+            f'If it has not happened, "{FAIL}" runs the undo steps. If it has, record its result with `dura '
+            f'set-result`. "{AGAIN}" resumes the task, even if it was cancelled, and {again}.\n'
             f"{_may_still_happen(tx, failed.task_id, doubts)}"
             f"{so_far}. The task has stopped{error}."
         )

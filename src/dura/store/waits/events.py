@@ -116,7 +116,7 @@ def require_parked(tx: Transaction, run_id: str, name: str) -> None:
     ).fetchone()
     if row is None:
         raise ActionRefused(
-            f"cannot emit {name!r} to run {run_id}: there is no such run any more. Refresh and retry."
+            f"cannot emit {name!r} to run {run_id}: that run no longer exists. Refresh and retry."
         )
     state, parked = row
     if not parked:

@@ -83,7 +83,7 @@ class Run(NamedTuple):
     def check_types(self) -> None:
         """Raise TypeError for values of a wrong type, which a damaged row may hold."""
         if tuple(map(type, self)) != (str, str, int, int, str, int, str, int):
-            raise TypeError("a run, or its task, holds a value of a wrong type")
+            raise TypeError("a run, or its task, has a stored value of the wrong type")
 
 
 LIMITED: Final = 2

@@ -320,8 +320,9 @@ def _refuse_rival(wanted: str, stored: Any, chosen: Codec, rivals: Iterable[Code
         raise AmbiguousError(
             stored,
             wanted,
-            f"It fits both {chosen.wanted} and {rival.wanted}, and does not say which it is. Name the class, as "
-            f'in {{"${rival.wanted}": ...}}, or give each class a `Literal` field with a value of its own.',
+            f"It fits both {chosen.wanted} and {rival.wanted}, so dura cannot tell which is meant. Name the "
+            f'class, as in {{"${rival.wanted}": ...}}, or give each class a `Literal` field with a value of '
+            "its own.",
         )
 
 

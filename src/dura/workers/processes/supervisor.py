@@ -538,7 +538,7 @@ class Supervisor:
             why, is_too_large = self._overrun(child, now), False
         if why:
             logger.warning(
-                "%s was replaced, and gets no more time to finish its running steps: %s", child, why
+                "%s was replaced, and is now stopped although steps are still running: %s", child, why
             )
             child.stop(Stop(is_too_large=is_too_large), now)
 
@@ -556,7 +556,7 @@ class Supervisor:
         """
         self._is_stopping, running = True, self._running()
         stop_logger.info(
-            "stopping %d %s; any that still runs in %g s is killed",
+            "stopping %d %s; any that is still running in %g s will be killed",
             *(
                 len(running),
                 "process" if len(running) == 1 else "processes",

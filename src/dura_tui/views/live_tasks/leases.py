@@ -86,7 +86,7 @@ class LeasesView(ListView[Line]):
         "STEP is the step that is running now, or the step that finished last.",
         "PROGRESS has a bar if the task declares its steps or reports its progress. Steps are counted only "
         f"for the {MAX_LEASES_WITH_STEPS} tasks whose leases expire first.",
-        "On a wide screen, CRASHES shows how often the task has lost its worker, and how often it may.",
+        "On a wide screen, CRASHES shows how often the task has lost its worker, and the limit for that.",
         "A process marked with ? has not registered itself, or runs where dura cannot see whether it is alive.",
         "enter  opens the task. On a process, it opens a task that the process has lost.",
     )

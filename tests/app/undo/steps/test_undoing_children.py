@@ -357,8 +357,8 @@ def test_a_parent_sleeps_while_it_waits_and_says_for_whom(shop, sandbox):
     [child] = shop.app.find(name="receipt")
     for command in ("why", "task"):
         said = shop.command(command, order.task_id)
-        assert f"waits with its undo steps for its descendant receipt {short_id(child.task_id)}" in said
-    assert "waits for its family, before its undo steps: receipt" in said
+        assert f"it is waiting for child task receipt {short_id(child.task_id)}" in said
+    assert "waits for its children, before its undo steps: receipt" in said
     assert "its family" in shop.command("tasks")
 
 

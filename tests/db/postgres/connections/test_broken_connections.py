@@ -77,7 +77,7 @@ def test_a_call_that_is_cut_at_its_commit_is_unknown_and_not_repeated(
     proxy: Proxy, remote: DurableEngine, when: When
 ) -> None:
     proxy.cut(when, "\0COMMIT")
-    with pytest.raises(CommitUnknown, match="read it back"):
+    with pytest.raises(CommitUnknown, match="may or may not have been stored"):
         add_one(remote)
     add_one(remote)
     assert remote.list_state("n") == {"k": 1 if when == "before" else 2}

@@ -126,8 +126,8 @@ def test_a_task_fails_although_its_notice_cannot_be_stored(app, clock: ManualClo
     clock.advance(10)
     turns(periodic_jobs.DeadlineWatch(app.engine).turn)
     assert late.status() == "failed"
-    assert f"task {late.task_id} should cause a notice" in caplog.text
-    assert "but the notice task cannot be spawned" in caplog.text
+    assert f"task {late.task_id} should cause a notification" in caplog.text
+    assert "but the notification task cannot be spawned" in caplog.text
 
 
 def with_offers(app: Dura, clock: ManualClock) -> list:

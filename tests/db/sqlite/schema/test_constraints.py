@@ -151,7 +151,7 @@ BREACHES = {
         message(step_name="'r'"),
         message(read_at="enqueue_at", step_name="'r'", refusal="'no'"),
     ],
-    "a message on offer was set aside, and its task knows that": [
+    "a message that is offered again was set aside, and its task records that": [
         message() + "UPDATE dura_messages SET wake_at = sent_at",
         message(read_at="enqueue_at", refusal="'no'")
         + "UPDATE dura_messages SET refused_by = '{}', offered_until = sent_at",
@@ -165,7 +165,7 @@ BREACHES = {
         RECEIVED + "".join(message(read_at="enqueue_at", step_name="'r'", number=each) for each in "12"),
     ],
     "an item has a value, or withdraws earlier ones": [item(value="NULL"), item(value="NULL", since="1")],
-    "a task knows that it has items": [item()],
+    "a task with stream items is marked as having them": [item()],
     "every task has the state of its latest run": [
         "UPDATE tasks SET state = 'running' WHERE task_name = 'pending'",
         "UPDATE tasks SET last_attempt_run = 'no such run' WHERE task_name = 'pending'",
@@ -193,7 +193,7 @@ BREACHES = {
         f"UPDATE runs SET wake_event = 'dura.all' {of('waiting')}",
     ],
     "a child names its parent and the step that spawned it": ["UPDATE tasks SET parent_id = 'ghost'"],
-    "a poll knows when it has asked, and when it asks again": [
+    "a poll records the times of its last and next calls": [
         "UPDATE waits SET event_name = 'dura.poll', kind = 'poll'"
     ],
     "the kind and the subject of a wait agree with its event": ["UPDATE waits SET event_name = 'dura.poll'"],
@@ -201,7 +201,7 @@ BREACHES = {
     "no wait outlives its task's end": [
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) SELECT last_attempt_run, 's', task_id, 'e', NULL FROM tasks WHERE task_name = 'failed'",
     ],
-    "a step that has its outcome waits no more": [
+    "a finished step has no wait": [
         "INSERT INTO checkpoints (task_id, checkpoint_name, state, updated_at) SELECT task_id, 's', '1', '2026-01-01T00:00:00.000000+00:00' FROM tasks WHERE task_name = 'waiting'",
     ],
     "a call in a series has a number": [RECEIVED + "UPDATE checkpoints SET series = 'mail'"],

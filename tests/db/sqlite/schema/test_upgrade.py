@@ -35,8 +35,8 @@ def test_an_upgraded_store_is_sound_and_says_what_was_put_right(
         engine = DurableEngine(old, clock=story)
     assert engine.upgrade_report == (
         UPGRADED,
-        "ended 3 task(s) that had come back to life after they were final",
-        "ended 4 run(s) of tasks that are final or at a later attempt",
+        "ended 3 task(s) that had become active again after they had ended",
+        "ended 4 run(s) whose tasks have ended or have begun a later attempt",
         "removed 3 wait(s) of runs that have ended",
     )
     assert [record.getMessage() for record in caplog.records] == [

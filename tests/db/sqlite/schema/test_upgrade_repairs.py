@@ -159,7 +159,7 @@ CASES: dict[str, tuple[list[str], list[str], Callable[[Path], object], object]] 
     ),
     "a step that waits and has its outcome": (
         ["INSERT INTO checkpoints SELECT task_id, 'approval', '1', NULL, '2026-01-01T00:00:00.000000+00:00' FROM tasks WHERE task_id = '{waiting}'"],
-        ["removed 1 wait(s) of steps that have their outcome", "made 1 sleeping run(s) pending"],
+        ["removed 1 wait(s) of steps that have already finished", "made 1 sleeping run(s) pending"],
         lambda path: (runs_of(path, "waiting"), rows(path, "SELECT * FROM waits WHERE task_id = ?", task_of(path, "waiting"))),
         ([(1, "pending")], []),
     ),

@@ -434,7 +434,7 @@ def test_after_a_disk_that_fails_in_a_commit_the_caller_is_told_that_it_is_unkno
     with no_file_grows(to=Path(f"{path}-wal").stat().st_size), pytest.raises(CommitUnknown) as unknown:
         engine.spawn_task(name="unknown", params=None)
     assert str(path) in str(unknown.value)
-    assert "read it back" in str(unknown.value)
+    assert "may or may not have been stored" in str(unknown.value)
     engine.spawn_task(name="after", params=None)
     assert names(path) in (["there", "after"], ["there", "unknown", "after"])
     assert engine.check() == ()

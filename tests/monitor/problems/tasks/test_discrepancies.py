@@ -41,7 +41,7 @@ def test_the_page_has_the_question_that_was_not_answered(engine):
         ["≠ ok", "changed after it was answered"],
         "not answered",
     )
-    assert "1 discrepancy" in plain(summary(detail, engine.now())[2])
+    assert "1 thing to check" in plain(summary(detail, engine.now())[2])
 
 
 def test_the_notice_leads_to_the_latest_task_and_ends_after_a_day(engine, clock):

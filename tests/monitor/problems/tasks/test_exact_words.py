@@ -39,9 +39,9 @@ def test_a_failed_undo_ends_with_its_error_and_only_commands_name_a_flag(site):
     [printed] = site.problems()
     [watched] = problems(site.monitor.snapshot(Want(open_failures=True)), site.clock(), watched=True)
     assert watched.sentence.endswith("step 'refund' failed: GiveUp: closed")
-    advice = "requeue it to run the remaining undo steps; a task that has undone nothing yet"
-    assert f"{advice} can instead be resumed with `dura requeue --no-undo`" in printed.advice
-    assert f"{advice} can instead be resumed in the requeue dialog" in watched.advice
+    advice = "requeue it to run the remaining undo steps; if no undo step has run yet, you"
+    assert f"{advice} can instead resume the task with `dura requeue --no-undo`" in printed.advice
+    assert f"{advice} can instead resume the task in the requeue dialog" in watched.advice
 
 
 @pytest.fixture

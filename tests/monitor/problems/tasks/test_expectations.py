@@ -213,7 +213,7 @@ def test_a_paused_queue_counts_and_is_named_in_the_advice(shop: Shop) -> None:
     shop.deploy(Expect(start_within="1m"), queue="mail").spawn()
     shop.engine.pause_queue("mail")
     shop.clock.advance(HOUR)
-    assert [each.advice for each in shop.unmet()] == ["resume queue mail with `dura resume`"]
+    assert [each.advice for each in shop.unmet()] == ["unpause queue mail with `dura resume`"]
 
 
 def test_a_requeued_task_counts_anew(shop: Shop) -> None:

@@ -202,7 +202,7 @@ async def test_a_risk_that_arises_after_the_plan_was_shown_is_refused(
         gate.clear()
         orders.drain()
         type_ahead(pilot, "y")
-        await shows(pilot, "more steps may run again than were shown")
+        await shows(pilot, "may repeat more steps than were shown")
         gate.set()
         await shows(pilot, REFUNDED)
     assert orders.states() == ["failed", "failed"]
@@ -452,7 +452,7 @@ async def test_one_key_does_not_cancel_a_whole_family(orders, clock):
         await caught_up(pilot)
         assert set(orders.states()) == {"sleeping"}
         await pilot.press("down", "down")
-        await shows(pilot, "Cancels 1 task.", "the children go on")
+        await shows(pilot, "Cancels 1 task.", "the children continue")
         await pilot.press("y")
         await says(pilot, "will be cancelled once a worker")
     orders.drain()

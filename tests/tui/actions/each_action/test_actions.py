@@ -189,7 +189,7 @@ async def test_requeue_says_that_a_task_goes_on_undoing(
         await pilot.press("R")
         await says(pilot, "will run the undo steps")
         await pilot.press("y")
-        await says(pilot, "✓ requeued", "may run an undo step before step 'ship'")
+        await says(pilot, "✓ requeued", "may run an undo step while a call of step 'ship'")
 
 
 async def test_cancel_is_left_with_escape_or_n_and_confirmed_with_y_after_a_reason(
@@ -246,7 +246,7 @@ async def test_an_action_that_does_not_fit_is_not_begun(
         await go_to(pilot, "5", shop.completed)
         for key, words in (
             ("x", "only a running task has a lease"),
-            ("R", "only a task that has failed, was cancelled, waits for you"),
+            ("R", "a task can be requeued only if it has failed"),
             ("c", "only a task that has not ended can be cancelled"),
             ("w", "only a sleeping task can be woken"),
         ):

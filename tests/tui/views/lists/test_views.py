@@ -182,7 +182,7 @@ async def test_a_frozen_list_is_read_only_on_request_and_then_says_which_row_has
         await pilot.press("p")
         engine.cancel_task(shop.running)
         await tick(pilot, clock, 7)
-        await says(pilot, "‖ frozen 7s", "p go on", "1m 00s")
+        await says(pilot, "‖ frozen 7s", "p unfreeze", "1m 00s")
         assert (rows_shown(pilot), table(pilot).ghost) == (1, None)
         await pilot.press("r")
         # It is said in words too, since some terminals strike nothing out.

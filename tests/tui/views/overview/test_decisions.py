@@ -57,6 +57,6 @@ async def test_a_step_in_doubt_is_decided_from_its_row_and_no_advice_names_a_com
     async with running(path, clock) as pilot:
         await says(pilot, "▲ pay acme", "needs you: did transfer happen?", "49s  i answer")
         await pilot.press("enter")
-        await says(pilot, "Check with the step's service")
+        await says(pilot, "Check with the service that the step calls")
         assert "`dura" not in text(pilot)
         assert view(pilot).target_for("answer").task_id == task_id

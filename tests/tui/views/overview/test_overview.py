@@ -113,7 +113,7 @@ async def test_advice_names_a_command_only_if_no_key_does_the_job(
     settings = Settings(keymap=Keymap({"resume": ["f3"]}))
     async with running(path, clock, settings=settings, read_only=read_only) as pilot:
         await pilot.press("enter")
-        await says(pilot, f"→ Resume the queue with {how}.")
+        await says(pilot, f"→ Unpause the queue with {how}.")
         assert ("f3 resume" in text(pilot)) != read_only
 
 
@@ -123,7 +123,7 @@ async def test_advice_says_where_a_key_works_and_keeps_the_commands_that_have_no
     shown = {
         "or run `dura release` if a worker is free": "or press X if a worker is free",
         "save them with `dura pause`; use `dura emit`": "save them with z in Queues; press e on that task",
-        "resume each with `dura schedule PATH resume NAME`": "resume each with Z in Schedules",
+        "unpause each with `dura schedule PATH resume NAME`": "unpause each with Z in Schedules",
         "run `dura why shop.db 1f3a9c02` to see": "press enter on that task to see",
         "delete it with `dura schedule PATH delete NAME`": "delete it with `dura schedule PATH delete NAME`",
         "resume it with `dura requeue a.db 1f --no-undo`": "resume it with R on that task and the choice to resume",
@@ -144,7 +144,7 @@ async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overvie
         await pilot.press("f3")
         await says(pilot, f"queue {chosen}", f"{LIT}Resume")
         await pilot.press("y")
-        await says(pilot, f"✓ resumed queue {chosen}")
+        await says(pilot, f"✓ unpaused queue {chosen}")
 
 
 def test_the_keys_and_their_targets_do_not_depend_on_words(

@@ -244,7 +244,7 @@ def _used_with_other_files(path: str) -> StoreError:
         f"{path}: a running program uses this store with another write-ahead log, so each would overwrite "
         "the other's commits. The file is hard-linked or mounted without its folder, or the file, its -wal "
         "or its -shm was deleted or replaced. Nothing was written; stop all programs that use the store, "
-        "and start them again on the folder that the running program uses.",
+        "and start them all with the path that the running program uses.",
         path=path,
     )
 

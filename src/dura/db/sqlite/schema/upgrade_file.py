@@ -205,7 +205,7 @@ def _naming_causes(connection: sqlite3.Connection, path: str, upgrade: Upgrade) 
     except DamagedValue as error:
         cause = f" ({error.__cause__})" if error.__cause__ else ""
         raise DamagedValue(
-            f"{path}: the upgrade has met a damaged value{cause}, and the store keeps its older format. Run "
+            f"{path}: the upgrade found a damaged value{cause}, and the store keeps its older format. Run "
             "`dura check` of the older release, repair the values that it lists, and try again.",
             path=path,
         ) from error

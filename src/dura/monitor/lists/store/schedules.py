@@ -311,7 +311,7 @@ def _holds(row: ScheduleRow) -> list[str]:
     """Return lines that say since when a schedule holds its due times, and why."""
     if row.held_since is None:
         return []
-    lines = [f"holds its due times since {in_zone(row.held_since):%Y-%m-%d %H:%M:%S} {zone(row.held_since)}"]
+    lines = [f"has been held back since {in_zone(row.held_since):%Y-%m-%d %H:%M:%S} {zone(row.held_since)}"]
     if (task := row.held_for) is not None and task.state not in (None, *TERMINAL):
         lines.append(f"because task {task.task_id} is still {state_word(task.state)}")
     return lines

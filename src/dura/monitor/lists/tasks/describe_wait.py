@@ -431,7 +431,7 @@ def waits_for(row: TaskRow | Sleeper) -> Cell:
         case Awaited.HANDLER:
             return cell("a worker that knows this task", "yellow")
         case Awaited.FAMILY if activity.awaited_task:
-            return (("its family, before its undo steps: ", ""), (task_name(activity.awaited_task), "cyan"))
+            return (("its children, before its undo steps: ", ""), (task_name(activity.awaited_task), "cyan"))
         case Awaited.TASK if activity.awaited_task:
             return (("the end of ", ""), (task_name(activity.awaited_task), "cyan"))
         case Awaited.ANSWER if activity.asks is not None:
