@@ -25,7 +25,7 @@ def main() -> None:
     logging.disable(logging.ERROR)
     if spec["sync_delay"]:
         _verify_slow_sync(spec["sync_delay"])
-    watch = Watch()
+    watch = Watch(at_commit=getattr(adapter, "keeps_working", False))
     watch.install()
     kind = importlib.import_module("benchmarks.server_store").ServerStore if spec["server"] else Store
     store = kind(spec, adapter, watch)

@@ -16,9 +16,15 @@ _LEVELS: Final = {0: "OFF", 1: "NORMAL", 2: "FULL", 3: "EXTRA"}
 
 
 class Watch:
-    """Remembers the SQLite connections that this process opens."""
+    """Remembers the SQLite connections that this process opens.
 
-    def __init__(self) -> None:
+    Args:
+        at_commit: Whether to read each connection after its first commit, in place of `read_back`. If the system's
+            threads still use a connection, reading it from outside can stop them all until its busy timeout.
+    """
+
+    def __init__(self, *, at_commit: bool = False) -> None:
+        self._at_commit = at_commit
         self.synchronous: str | None = None
         """The level to set on each new connection; None to leave it."""
         self._connections: list[tuple[int, weakref.ref[sqlite3.Connection]]] = []
@@ -41,7 +47,17 @@ class Watch:
                     with watch._closing:
                         super().close()
 
-            return Watched
+            class ReadAtCommit(factory):  # type: ignore[misc]
+                is_read = False
+
+                def commit(self) -> None:
+                    super().commit()
+                    if (
+                        not self.is_read and watch.synchronous == "FULL"
+                    ):  # Otherwise the store is being filled.
+                        self.is_read = watch._read(self)
+
+            return ReadAtCommit if watch._at_commit else Watched
 
         def connect(*args: Any, factory: Any = module.Connection, **options: Any) -> Any:
             connection = original(*args, factory=watched(factory), **options)
@@ -51,7 +67,8 @@ class Watch:
         module.connect = sys.modules["sqlite3.dbapi2"].connect = connect  # type: ignore[attr-defined]
 
     def _opened(self, connection: sqlite3.Connection) -> None:
-        self._connections.append((threading.get_ident(), weakref.ref(connection)))
+        if not self._at_commit:
+            self._connections.append((threading.get_ident(), weakref.ref(connection)))
         if self.synchronous is not None:
             connection.execute(f"PRAGMA synchronous={self.synchronous}")
 
@@ -61,18 +78,22 @@ class Watch:
 
     def read_back(self, *, mine: bool) -> None:
         """Read the level of this thread's connections (`mine`), or of all that allow other threads."""
-        module: Any = sys.modules["sqlite3"]
         for thread, reference in tuple(self._connections):
             connection = reference()
             if connection is None or (mine and thread != threading.get_ident()):
                 continue
-            try:
-                with self._closing:
-                    self._levels.add(_LEVELS[connection.execute("PRAGMA synchronous").fetchone()[0]])
-                    # Its own thread may have switched it to bytes for a moment.
-                    self._journals.add(os.fsdecode(connection.execute("PRAGMA journal_mode").fetchone()[0]))
-            except module.Error:
-                continue  # closed, or bound to its thread, which has read it already
+            with self._closing:
+                self._read(connection)
+
+    def _read(self, connection: Any) -> bool:
+        """Returns False if the connection is closed, or bound to another thread, which has read it already."""
+        try:
+            self._levels.add(_LEVELS[connection.execute("PRAGMA synchronous").fetchone()[0]])
+            # Its own thread may have switched it to bytes for a moment.
+            self._journals.add(os.fsdecode(connection.execute("PRAGMA journal_mode").fetchone()[0]))
+        except sys.modules["sqlite3"].Error:
+            return False
+        return True
 
     def add(self, durability: dict[str, list[str]]) -> None:
         """Add the levels that another process has read."""

@@ -34,6 +34,8 @@ class Adapter(Protocol):
 
     fastest: ClassVar[str]
     """The `synchronous` level at which the store is filled before anything is measured."""
+    keeps_working: ClassVar[bool]
+    """Only set, to True, by a system whose workers go on until it is closed. See `Watch`."""
     script: ClassVar[str]
     """The file in `scripts` that spawns one task. Only the systems in the rows for the start have this and `command`."""
     command: ClassVar[str]

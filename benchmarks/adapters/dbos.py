@@ -56,6 +56,7 @@ class System:
     """DBOS."""
 
     fastest: ClassVar[str] = "OFF"
+    keeps_working: ClassVar[bool] = True
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
         DBOS(

@@ -9,7 +9,7 @@ import aiohttp
 import restate
 import uvloop
 from granian.constants import HTTPModes, Interfaces
-from granian.server.embed import Server
+from granian.server.embed.asyncio import Server
 
 from benchmarks.adapters import STEPS, Call, Ports, echo
 from benchmarks.listening import LOOPBACK, free_ports, once_ready, running

@@ -227,6 +227,20 @@ def test_durability_is_read_from_a_connection_that_returns_bytes(harness, tmp_pa
     assert watch.durability()["journal"] == ["delete"]
 
 
+def test_durability_of_a_system_that_keeps_working_is_read_at_its_commits(harness, tmp_path, monkeypatch):
+    for module in (sqlite3, sqlite3.dbapi2):
+        monkeypatch.setattr(module, "connect", module.connect)  # Restored afterwards.
+    watch = harness("watching").Watch(at_commit=True)
+    watch.install()
+    watch.synchronous = "FULL"
+    with closing(sqlite3.connect(tmp_path / "store.db")) as connection:
+        connection.execute("PRAGMA synchronous=NORMAL")
+        watch.read_back(mine=False)
+        assert watch.durability()["synchronous"] == []
+        connection.commit()
+    assert watch.durability() == {"synchronous": ["NORMAL"], "journal": ["delete"]}
+
+
 def test_ratio_is_formed_in_each_round_that_has_both_values(harness: Any) -> None:
     ratio = harness("results").ratios([400.0, 200.0, None, 900.0], [200.0, 100.0, 50.0, None])
     assert (ratio.low, ratio.median, ratio.high) == (2.0, 2.0, 2.0)
