@@ -12,6 +12,7 @@ that task's record of its spawn.
 """
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -19,6 +20,7 @@ from typing import Any, Final, NamedTuple
 from dura.base.reserved_names import AWAITED, result_step
 from dura.base.states import TERMINAL, State
 from dura.db.connection import Connection
+from dura.db.statement import Statement
 from dura.db.transaction import Transaction
 from dura.errors import ActionRefused
 from dura.records.step_outcomes import SPAWNS, UndoKind
@@ -214,18 +216,31 @@ _LINE: Final = """
 """
 """Defines `line`: each given task, paired with itself and with the ancestors of which it is not independent."""
 
-_UNDONE: Final = f"""{_LINE}
+
+def _with_line(query: str) -> Statement:
+    """Put `_LINE` before a query, and make PostgreSQL look up each task that is joined by its id.
+
+    A plan for a plain join may read a whole index, if it was made while the table was small.
+    """
+    sql = _LINE + query
+    lookup = r"CROSS JOIN LATERAL (SELECT * FROM tasks WHERE task_id = \2 OFFSET 0) \1"
+    return Statement(
+        sqlite=sql, postgres=re.sub(r"CROSS JOIN tasks (\w) ON \1\.task_id = ([\w.]+)", lookup, sql)
+    )
+
+
+_UNDONE: Final = _with_line("""
     SELECT l.origin, l.task_id FROM line l CROSS JOIN tasks t ON t.task_id = l.task_id
     WHERE t.undo_began_at IS NOT NULL AND l.task_id != l.origin
-"""  # noqa: S608 - a constant
+""")
 
-_SHARERS: Final = f"""{_LINE}
+_SHARERS: Final = _with_line("""
     SELECT l.origin, c.task_id FROM line l CROSS JOIN tasks t ON t.task_id = l.task_id
     CROSS JOIN checkpoints c INDEXED BY checkpoints_child ON c.child_id = l.task_id
     CROSS JOIN tasks s ON s.task_id = c.task_id
     WHERE c.task_id != t.parent_id AND t.independent IS NULL AND s.undo_began_at IS NULL
       AND s.cancellation IS NULL AND (t.undo_began_at IS NULL OR l.task_id = l.origin)
-"""  # noqa: S608 - a constant
+""")
 """Selects the tasks that have found a given task, or one of its ancestors, by its key, and still want its work."""
 
 
@@ -262,19 +277,16 @@ def require_not_undone(tx: Transaction, task_id: str) -> None:
 
 def line_of(connection: Connection, task_id: str) -> list[str]:
     """Return a task and the ancestors of which it is not independent."""
-    # For a join, PostgreSQL may read the whole index of the ids.
-    sql = f"""{_LINE}
-        SELECT l.task_id FROM line l WHERE (SELECT 1 FROM tasks t WHERE t.task_id = l.task_id) IS NOT NULL
-    """  # noqa: S608 - a constant
+    sql = _with_line("SELECT t.task_id FROM line l CROSS JOIN tasks t ON t.task_id = l.task_id")
     return [each for (each,) in connection.execute(sql, (json.dumps([task_id]),)).fetchall()]
 
 
 def held_limit_keys(connection: Connection, task_id: str) -> set[str]:
     """Return the keys of the limits whose slots stay taken, by a task or its ancestors, while that task waits."""
-    sql = f"""{_LINE}
+    sql = _with_line("""
         SELECT t.limit_key FROM line l CROSS JOIN tasks t ON t.task_id = l.task_id
         WHERE t.has_place = 1 AND t.limit_only_running IS NULL AND (t.limit_count = 1 OR l.task_id != l.origin)
-    """  # noqa: S608 - a constant
+    """)
     return {key for (key,) in connection.execute(sql, (json.dumps([task_id]),)).fetchall()}
 
 
@@ -284,12 +296,12 @@ def is_stopped_for_undoing(connection: Connection, task_id: str) -> bool:
     That ancestor asks about the task's irreversible steps if their outcome is unknown. One that has restarted
     does not count, since it ignores the descendants of its earlier rounds.
     """
-    sql = f"""{_LINE}
+    sql = _with_line("""
         SELECT 1 FROM line l CROSS JOIN tasks t ON t.task_id = l.origin CROSS JOIN tasks a ON a.task_id = l.task_id
         WHERE l.task_id != l.origin AND t.cancellation = COALESCE(a.cancellation, a.task_id) AND a.restarts = 0
           AND a.terminal_at IS NULL AND a.undo_began_at IS NULL AND COALESCE(a.ending, a.cancellation) IS NOT NULL
           AND (SELECT 1 FROM dura_calls c WHERE c.task_id = a.task_id AND c.undo_kind = ? LIMIT 1) IS NOT NULL
-    """  # noqa: S608 - a constant
+    """)
     return bool(connection.execute(sql, (json.dumps([task_id]), UndoKind.ON_FAILURE)).fetchall())
 
 
