@@ -3,11 +3,12 @@
 The server logs what each statement has read, also inside functions (auto_explain). In a soak there are a million tasks.
 """
 
+import importlib
 import json
 import math
 import os
+import pkgutil
 import re
-import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
@@ -16,11 +17,11 @@ from urllib.parse import quote
 
 import pytest
 
+import dura.monitor
 from dura import DurableEngine, Monitor
 from dura.db.postgres import binding
 from dura.db.settlement import Settlement
 from dura.filters import parse
-from dura.monitor.lists.tasks import filter_and_page  # noqa: F401 - `small_samples` only finds modules that are loaded.
 from dura.monitor.lists.tasks.tasks import StepTotals
 from dura.records import Want
 from dura.records.step_outcomes import Stored
@@ -152,14 +153,13 @@ def prepared_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     """The monitor counts and sorts up to thousands of rows, which would be all of a store that is quick to fill."""
     monkeypatch.setattr(StepTotals, "_SAMPLE", 100)
-    for name, module in list(sys.modules.items()):
-        if name.startswith(
-            ("dura.monitor.", "dura.store.statistics.backlog_queries", "dura.store.statistics.baseline")
-        ):
-            for constant, value in vars(module).items():
-                is_count = re.match("_?(MAX_(?!.*(CHARS|BYTES|SECONDS))|SAMPLE|BATCH)", constant)
-                if is_count and isinstance(value, int):
-                    monkeypatch.setattr(module, constant, min(value, 100))
+    names = [each.name for each in pkgutil.walk_packages(dura.monitor.__path__, "dura.monitor.")]
+    for name in (*names, "dura.store.statistics.backlog_queries", "dura.store.statistics.baseline"):
+        module = importlib.import_module(name)
+        for constant in list(vars(module)):
+            is_count = re.match("_?(MAX_(?!.*(CHARS|BYTES|SECONDS))|SAMPLE|BATCH)", constant)
+            if is_count and isinstance(getattr(module, constant), int):
+                monkeypatch.setattr(module, constant, min(getattr(module, constant), 100))
 
 
 @pytest.mark.usefixtures("small_samples")
