@@ -584,6 +584,19 @@ def _keys(keys: str, title: str, *measures: Measure) -> Row:
     )
 
 
+def _lone_tasks(rate: int) -> Row:
+    """A task should take at most 4 round trips."""
+    return Row(
+        f"postgres-lone-{rate}",
+        f"PostgreSQL: {rate} tasks a second that arrive alone, `Dura`",
+        "lone_tasks",
+        (Measure("round trips", "number"), Measure("cpu", "seconds", "processor time per task")),
+        APP_ON_SERVER,
+        options={"rate": rate},
+        published=2,
+    )
+
+
 UNPUBLISHED: Final = (
     Row(
         "results-1",
@@ -643,6 +656,18 @@ UNPUBLISHED: Final = (
         APP,
         (DBOS, DBOS_WAL),
         sized={"tiny": {"turns": 3}, "quick": {"turns": 300}},
+        timed=False,
+    ),
+    _lone_tasks(7),
+    _lone_tasks(30),
+    # The ratio should not exceed 12.
+    Row(
+        "postgres-queues",
+        "PostgreSQL: a claim among 1,500 queues",
+        "many_queues",
+        (Measure("large", "seconds", reference="a tenth of the queues"),),
+        ENGINE_ON_SERVER,
+        sized={"tiny": {"queues": 20}, "quick": {"queues": 1_500}},
         timed=False,
     ),
     _idle_fleet("network-idle-10", "10 idle processes", 10),

@@ -7,11 +7,12 @@ import time
 from benchmarks.store import Store
 
 
-def run(store: Store) -> dict[str, float]:
+def run(store: Store, *, with_time: bool = True) -> dict[str, float]:
+    """Without `with_time`, the params are 0, as in a filled store."""
     with store.open() as system:
         print(json.dumps("ready"), flush=True)
         for line in sys.stdin:
             if json.loads(line) != "spawn":
                 break
-            system.spawn(time.perf_counter())
+            system.spawn(time.perf_counter() if with_time else 0)
     return {}

@@ -34,7 +34,14 @@ ROWS_OF_EACH_WORKLOAD = (
 )
 """Each group is one run of the command, whose start takes as long as a tiny row."""
 
-ROWS_ACROSS_A_NETWORK = ("network-steps", "network-mixed", "network-limit", "network-idle")
+ROWS_ACROSS_A_NETWORK = (
+    "network-steps",
+    "network-mixed",
+    "network-limit",
+    "network-idle",
+    "postgres-lone-30",
+    "postgres-queues",
+)
 
 
 @pytest.fixture
