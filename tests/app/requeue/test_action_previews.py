@@ -611,7 +611,7 @@ def test_replaced_children_count_as_failures_nowhere(app, sandbox, world, dura, 
         not in dura("tasks", "--filter", "state:failed").out + dura("tasks", "--filter", "needs:repair").out
     )
     assert "dura rerun" in dura("requeue", old).err
-    assert "has replaced it" in dura("set-result", old, "mail", "--value", "null").err
+    assert "in its place" in dura("set-result", old, "mail", "--value", "null").err
 
 
 def test_a_child_with_undo_steps_left_is_not_replaced(app, sandbox, world, dura):

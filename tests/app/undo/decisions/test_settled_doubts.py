@@ -99,7 +99,7 @@ def test_each_of_several_parcels_needs_its_own_result(app, sandbox):
     first, second = (each.task_id for each in shop.children)
     shop.order.cancel()
     shop.questions()
-    with pytest.raises(ActionRefused, match="2 descendants"):
+    with pytest.raises(ActionRefused, match="2 of its descendants"):
         app.engine.set_step_result(shop.order.task_id, "ship", "L7")
 
     app.engine.set_step_result(first, "ship", "L7")

@@ -359,7 +359,7 @@ def test_a_parent_sleeps_while_it_waits_and_says_for_whom(shop, sandbox):
         said = shop.command(command, order.task_id)
         assert f"it is waiting for child task receipt {short_id(child.task_id)}" in said
     assert "waits for its children, before its undo steps: receipt" in said
-    assert "its family" in shop.command("tasks")
+    assert "its children" in shop.command("tasks")
 
 
 @pytest.mark.parametrize("cancelled", ["receipt", "order"])

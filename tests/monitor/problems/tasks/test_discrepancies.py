@@ -36,7 +36,7 @@ def test_the_page_has_the_question_that_was_not_answered(engine):
     [call] = detail.discrepancies
     assert json.loads(call.unused)["details"] == {"token": MARK, "to": "bob"}
     lines = [[plain(cell).strip() for cell in fact.cells[:2]] for fact in page_facts(detail, engine.now())]
-    start = lines.index(["DISCREPANCIES", ""])
+    start = lines.index(["THINGS TO CHECK", ""])
     assert (lines[start + 1], lines[start + 2][0]) == (
         ["≠ ok", "changed after it was answered"],
         "not answered",

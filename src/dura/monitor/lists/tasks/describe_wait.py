@@ -109,7 +109,7 @@ class Awaited(Enum):
     ANSWER = "? needs you", "timeout in {}", "an answer"
     MESSAGE = "◆ message", "timeout in {}", "a message"
     TASK = "◆ task", "timeout in {}", "another task"
-    FAMILY = "◆ family", "", "its family"
+    FAMILY = "◆ family", "", "its children"
     CHILDREN = "◆ children", "", "its children"
     SEVERAL = "◆ several", "", "several things"
     LIMIT = "‖ limit", "", "its limit"
