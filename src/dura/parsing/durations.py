@@ -3,6 +3,7 @@
 import re
 from datetime import timedelta
 from decimal import Context, Decimal, localcontext
+from functools import lru_cache
 from typing import Any, Final
 
 from dura.parsing.numbers import AmbiguousError, parse_number
@@ -65,6 +66,7 @@ def in_seconds(duration: Any) -> Any:
     return float(duration) if isinstance(duration, Decimal) and duration.is_finite() else duration
 
 
+@lru_cache(256)  # Each replay of a task reads all its durations again.
 def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False) -> float:
     """Read a duration. A month has 30 days, and a year 365.
 
