@@ -154,12 +154,17 @@ def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     """The monitor counts and sorts up to thousands of rows, which would be all of a store that is quick to fill."""
     monkeypatch.setattr(StepTotals, "_SAMPLE", 100)
     names = [each.name for each in pkgutil.walk_packages(dura.monitor.__path__, "dura.monitor.")]
-    for name in (*names, "dura.store.statistics.backlog_queries", "dura.store.statistics.baseline"):
-        module = importlib.import_module(name)
-        for constant in list(vars(module)):
-            is_count = re.match("_?(MAX_(?!.*(CHARS|BYTES|SECONDS))|SAMPLE|BATCH)", constant)
-            if is_count and isinstance(getattr(module, constant), int):
-                monkeypatch.setattr(module, constant, min(getattr(module, constant), 100))
+    names += ["dura.store.statistics.backlog_queries", "dura.store.statistics.baseline"]
+    # All are read first, or a lazy import would take the small value and keep it after the test.
+    counts = [
+        (module, constant, getattr(module, constant))
+        for module in map(importlib.import_module, names)
+        for constant in list(vars(module))
+        if re.match("_?(MAX_(?!.*(CHARS|BYTES|SECONDS))|SAMPLE|BATCH)", constant)
+    ]
+    for module, constant, value in counts:
+        if isinstance(value, int):
+            monkeypatch.setattr(module, constant, min(value, 100))
 
 
 @pytest.mark.usefixtures("small_samples")
