@@ -72,6 +72,21 @@ def task_info(connection: Connection, task_id: str) -> TaskInfo:
     )
 
 
+def task_state(connection: Connection, task_id: str) -> str:
+    """The state that `task_info` returns, without reading a result that may be large."""
+    row = connection.execute(
+        f"""
+        SELECT t.state, {IS_NEW_ARRIVAL}
+        FROM tasks t LEFT JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
+        """,  # noqa: S608 - a constant
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    state, has_arrived = row
+    return str(states_of_new_arrivals(connection, [task_id])[task_id] if has_arrived else state)
+
+
 _MAX_RESULT_CHARS: Final = 20_000
 
 _ENDS: Final = f"""

@@ -69,3 +69,10 @@ def test_a_task_that_was_replaced_names_its_successor(app, sandbox):
     successor = app.engine.requeue_task(handle.task_id).task_id
     assert (handle.info().state, handle.info().replaced_by) == ("cancelled", successor)
     assert app.info(successor).replaced_by is None
+
+
+def test_status_does_not_decode_the_result(app, sandbox, monkeypatch):
+    handle = app.task(name="report")(lambda: ["line"] * 1_000).spawn()
+    sandbox.drain()
+    monkeypatch.setattr("dura.store.queries.engine_queries.decode", lambda _: pytest.fail("it was decoded"))
+    assert handle.status() == "completed"
