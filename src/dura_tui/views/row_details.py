@@ -16,7 +16,7 @@ from dura.monitor.format.task_labels import task_cell
 from dura.monitor.task import explain
 from dura.monitor.task.attempts import attempt_limit, run_name
 from dura.monitor.task.error import error_headline, failed_attempt, frames_of, place_of_failure, short_path
-from dura.monitor.task.page import option_facts
+from dura.monitor.task.page import stored_options
 from dura.monitor.task.steps import Fact
 from dura.monitor.task.time_axis import Inks
 from dura.monitor.task.waterfall import BLOCKED, all_spans, leading_key, waterfall
@@ -61,7 +61,7 @@ def details(fact: Fact, detail: TaskDetail, snapshot: Snapshot, now: datetime, r
     """Describe a row of a task's waterfall."""
     if fact.relative is not None:
         return _relative(fact, snapshot.child, now, room)
-    title = cell(plain(fact.cells[0][1:] or fact.cells[0]).strip(), TITLE)
+    title = cell(plain(fact.label[1:]).strip(), TITLE)
     if fact.key == BLOCKED:
         unfit = (detail.task.name, detail.task.activity.unfit)
         count = sum(each.tasks for each in snapshot.deferred if (each.name, each.unfit) == unfit)
@@ -74,12 +74,12 @@ def details(fact: Fact, detail: TaskDetail, snapshot: Snapshot, now: datetime, r
         lines = [*_error(failure.failure or "", room), EMPTY, *_history(fact, failure, detail, now)]
         return Details(title, note, lines)
     if fact.leads_to:
-        return Details(title, "", [fact.cells[1], *_frames(detail.why[-1].stack, room.width)])
+        return Details(title, "", [fact.value, *_frames(detail.why[-1].stack, room.width)])
     if fact.stack:
         return Details(title, fact.title, _frames(fact.stack, room.width))
     # A value stands in full below, so its beginning need not stand above it.
-    is_value = fact.json is not None and plain(fact.cells[1])[:1] == fact.json[:1]
-    said = [] if is_value or fact.question or not fact.cells[1] else [fact.cells[1]]
+    is_value = fact.json is not None and plain(fact.value)[:1] == fact.json[:1]
+    said = [] if is_value or fact.question or not fact.value else [fact.value]
     lines = [*said, *in_full(fact)] or ([cell("returned nothing", FAINT)] if fact.json == "null" else [])
     return Details(title, "", [*lines, *(room.gap if lines else ()), *_times(fact, detail, now)])
 
@@ -119,7 +119,7 @@ def parameters(detail: TaskDetail) -> list[Cell]:
     lines = json_view(detail.params)
     if detail.meta is not None:
         lines += [EMPTY, cell("Metadata", FAINT), *json_view(detail.meta)]
-    options = [_noted(fact.title.capitalize(), plain(fact.cells[1])) for fact in option_facts(detail)]
+    options = [_noted(name.capitalize(), value) for name, value in stored_options(detail)]
     options += [_noted("Key", detail.task.idempotency_key)] if detail.task.idempotency_key else []
     return [*lines, EMPTY, *options, _noted("Task", detail.task.task_id), _noted("Run", detail.task.run_id)]
 
@@ -129,9 +129,9 @@ def _relative(fact: Fact, other: TaskDetail | None, now: datetime, room: Room) -
     assert fact.relative is not None
     task = fact.relative
     (name, _), *rest = task_cell(task)
-    title, state = ((name, TITLE), *rest), plain(cells.task_state(task))[2:]
+    title, state = ((name, TITLE), *rest), cells.state_word(cells.shown_state(task))
     if other is None or other.task.task_id != task.task_id:
-        return Details(title, state, [fact.cells[1]])
+        return Details(title, state, [fact.value])
     rows, failed = waterfall(other, now), failed_attempt(other)
     key = leading_key(other, rows)
     led = next((each for each in rows if each.key == key), Fact())

@@ -463,7 +463,7 @@ class DetailView(View):
 
     def acts_on(self) -> str:
         fact = self._fact if self._enlarged is None else None
-        return clip(fact.cells[0][-1][0], _MAX_HINT_CELLS) if fact and fact.relative else ""
+        return clip(fact.label[-1][0], _MAX_HINT_CELLS) if fact and fact.relative else ""
 
     def hints(self) -> list[Hint]:
         back, fact = ("esc", "back", "screen.back"), self._fact or Fact()

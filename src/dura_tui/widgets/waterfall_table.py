@@ -11,11 +11,10 @@ from textual.binding import Binding, BindingType
 from dura.base.text.display import number
 from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, plain
 from dura.monitor.format.clipping import clip, clip_among
-from dura.monitor.format.format_values import countdown, took, whole_duration
 from dura.monitor.format.table import Column
 from dura.monitor.task.steps import Fact
-from dura.monitor.task.time_axis import Bar, Inks, TimeAxis
-from dura.monitor.task.waterfall import all_spans, seconds_taken
+from dura.monitor.task.time_axis import Inks, TimeAxis
+from dura.monitor.task.waterfall import all_spans, time_taken
 from dura_tui.widgets.live_table import Row, TitledTable
 
 _TOOK_CELLS: Final = 10
@@ -50,9 +49,9 @@ class WaterfallLines:
         self._end, self._inks, self._has_ended, self._is_roomy = end, inks, has_ended, width >= _ROOMY
         # Folded rows count too, so that unfolding moves no column.
         every = list(_with_parts(facts))
-        self._names = frozenset(_name(fact) for fact, _ in every)
+        self._names = frozenset(fact.label[1][0] for fact, _ in every)
         longest = max(
-            (cell_len(plain(_label(fact))) + 2 * depth + 2 * bool(fact.parts) for fact, depth in every),
+            (cell_len(plain(fact.label)) + 2 * depth + 2 * bool(fact.parts) for fact, depth in every),
             default=0,
         )
         self._name_cells = min(
@@ -73,20 +72,19 @@ class WaterfallLines:
 
     def line(self, fact: Fact, branch: str = "", *, is_open: bool = False, is_selected: bool = False) -> Cell:
         """Return the line of a row. `branch` connects a part with its row, and `is_open` says if parts follow."""
-        (sign, sign_style), *rest = _label(fact)
+        (sign, sign_style), (name, style), *remarks = fact.label
         mark = "" if not fact.parts else " ▾" if is_open else " ▸"
-        name, style = _name(fact), rest[0][1] if rest else ""
-        room = self._name_cells - 1 - cell_len(branch + sign + plain(tuple(rest[1:])) + mark)
+        room = self._name_cells - 1 - cell_len(branch + sign + plain(tuple(remarks)) + mark)
         name = clip_among(name, self._names, max(room, 1))
         label = (
             (branch, FAINT),
             (sign, sign_style),
             (name, style or (TITLE if is_selected else "")),
-            *rest[1:],
+            *remarks,
         )
         # The cursor's background must not have a gap at a fold.
         inks = self._inks._replace(shade="", rule=FAINT) if is_selected else self._inks
-        value = fact.cells[1] if is_open else fact.folded_value or fact.cells[1]
+        value = fact.value if is_open else fact.folded_value or fact.value
         if not (fact.spans or fact.parts) and fact.step is None:
             return (*_padded((*label, (mark, FAINT)), self._name_cells), *value)
         spans = fact.spans if is_open else all_spans(fact)
@@ -100,21 +98,8 @@ class WaterfallLines:
         )
 
     def _took(self, fact: Fact) -> Cell:
-        seconds, text, style = seconds_taken(fact), "", ""
-        if fact.due_at is not None:
-            text, style = (
-                f"in {countdown(fact.due_at, self._end)}" if fact.due_at > self._end else "due",
-                "bold yellow",
-            )
-        elif seconds is None:
-            pass
-        elif plain(fact.cells[2]).startswith("≤") and not fact.parts:
-            text = took(seconds, exact=False)
-        elif fact.is_live or any(each.bar is Bar.RUNNING for each in fact.spans):
-            text = whole_duration(seconds)
-        else:
-            text = f"{int(seconds * 10) / 10}s" if 1 <= seconds < 10 else took(seconds, exact=True)
         cells = _TOOK_CELLS - len("│  ")
+        [(text, style)] = time_taken(fact, self._end) or cell("")
         return cell((text if len(text) < cells else text.removeprefix("in "))[:cells].rjust(cells), style)
 
 
@@ -218,7 +203,7 @@ class WaterfallTable(TitledTable[Fact]):
             self.scroll_to(y=top, animate=False, force=True)
 
     def _is_open(self, fact: Fact) -> bool:
-        is_trouble = fact.is_live or fact.failure or plain(fact.cells[0]).strip().startswith("✗")
+        is_trouble = fact.is_live or fact.failure or plain(fact.label).startswith("✗")
         has_children = any(part.relative or part.children for part in fact.parts)
         by_itself = has_children and (is_trouble or (len(fact.parts) == 1 and fact.parts[0].relative))
         by_itself = by_itself or (is_trouble and self.opens_trouble)
@@ -273,18 +258,6 @@ def _with_parts(facts: Sequence[Fact], depth: int = 0) -> Iterator[tuple[Fact, i
     for fact in facts:
         yield fact, depth
         yield from _with_parts(fact.parts, max(depth, 1) + 1)
-
-
-def _label(fact: Fact) -> Cell:
-    """Return a row's sign, its name and any remarks, without the indent that it has in a printed table."""
-    (text, style), *rest = (
-        (piece for piece in fact.cells[0] if piece[0].strip()) if plain(fact.cells[0]).strip() else cell(" ")
-    )
-    return ((text.lstrip(), style), *rest) if rest else (("  ", ""), (text.strip(), style))
-
-
-def _name(fact: Fact) -> str:
-    return _label(fact)[1][0]
 
 
 def _brief(value: Cell, width: int) -> Cell:

@@ -53,7 +53,7 @@ def test_the_task_gets_the_answer_that_was_typed(
     sandbox.drain()
     assert asked.result() == result
     shown = dura("task", store(), asked.task_id)
-    assert "answered by ann" in shown.out
+    assert " by ann: phoned" in shown.out
     assert "phoned" in dura("audit", store()).out
 
 

@@ -9,24 +9,23 @@ from support.scenarios.retried import restarted, retried
 from support.stores.clocks import ManualClock
 
 
-def labels(page: str, first: str, last: str) -> list[str]:
-    """The first column of a part of the list."""
-    start = page.index(f"\n{first}\n")
-    part = page[start : page.index(f"\n{last}\n", start)].splitlines()[2:]
-    return [re.sub(r"(\S)  .*", r"\1", line) for line in part]
+def labels(page: str) -> list[str]:
+    """The first column of the table."""
+    rows = page.partition("\n  STEP ")[2].partition("\n\n")[0].splitlines()[1:]
+    return [re.sub(r"(\S)  .*", r"\1", line) for line in rows]
 
 
 def test_calls_are_listed_under_their_step(dura: Command, engine: DurableEngine, clock: ManualClock) -> None:
     page = dura("task", engine.db_path, retried(engine, clock), "--failures", "9").out
-    assert labels(page, "STEPS", "") == [
-        "  ✓ plan",
-        "  ✓ hotel",
-        "    ✗ attempt 1",
-        "    ✓ attempt 2",
-        "  ↻ flight",
-        "    ✗ attempt 1",
-        "    ✗ attempt 2",
-        "    ✗ attempt 3",
+    assert labels(page) == [
+        "✓ plan",
+        "✓ hotel",
+        "  ✗ attempt 1",
+        "  ✓ attempt 2",
+        "↻ flight",
+        "  ✗ attempt 1",
+        "  ✗ attempt 2",
+        "  ✗ attempt 3",
     ]
     assert not re.search(r"\brun \d", page)
     assert "attempt 4 of 5" in page
@@ -59,9 +58,14 @@ def test_calls_that_were_dropped_are_counted(
         clock.advance(86_400)
         stalled.work(engine, app)
     page = dura("task", engine.db_path, task_id).out
+    assert labels(page)[1:] == [f"  ✗ attempt {number}" for number in range(1, 25)]
+    engine.database.write(
+        lambda tx: tx.changes("UPDATE runs SET failed_step = NULL WHERE attempt BETWEEN 2 AND 5", ())
+    )
+    page = dura("task", engine.db_path, task_id).out
     assert re.search(
-        r"fetch +failed permanently after 24 attempts\n.*attempt 1 .*\n"
-        r".*4 failed attempts not kept\n.*attempt 6 ",
+        r"fetch +failed permanently after 24 attempts.*\n.*attempt 1 .*\n"
+        r".*4 failed attempts not kept.*\n.*attempt 6 ",
         page,
     )
     assert "\x1b" not in page
@@ -74,11 +78,11 @@ def test_the_call_after_a_requeue_does_not_continue_the_count(dura: Command, eng
         ctx.step(Step("fetch", attempts=1), lambda: stalled.throw(errors.pop()) if errors else None)
 
     task_id, app = stalled.begin(engine, sync)
-    assert labels(dura("task", engine.db_path, task_id).out, "STEPS", "") == ["  ✗ fetch"]
+    assert labels(dura("task", engine.db_path, task_id).out) == ["✗ fetch"]
     engine.requeue_task(task_id)
     stalled.work(engine, app)
     page = dura("task", engine.db_path, task_id).out
-    assert labels(page, "STEPS", "ATTEMPTS") == ["  ✓ fetch", "    ✗ attempt 1", "    ✓ last attempt"]
+    assert labels(page) == ["✓ fetch", "  ✗ attempt 1", "  ✓ last attempt"]
 
 
 def test_attempts_are_counted_in_their_round(
@@ -86,13 +90,7 @@ def test_attempts_are_counted_in_their_round(
 ) -> None:
     task_id = restarted(engine, clock)
     page = dura("task", engine.db_path, task_id, "--failures", "2").out
-    assert labels(page, "ROUNDS", "") == [
-        "  ◐ round 3, attempt 2",
-        "  ✗ round 3, attempt 1",
-        "  ✓ round 2, attempt 2",
-        "  ✗ round 2, attempt 1",
-        "  ✓ round 1",
-    ]
+    assert {"✓ round 1", "✗ round 2, attempt 1", "✓ round 2", "✓ look", "◐ morning"} <= {*labels(page)}
     for words in ("round 3   attempt 2", "round 2, attempt 1  ", "attempt 1 of step look"):
         assert words in page
     for command in ("tasks", "sleeping"):

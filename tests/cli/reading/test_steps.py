@@ -124,7 +124,7 @@ def test_only_steps_count_as_finished_and_each_failure_is_shown(
     task_id = stalled.branching(engine, clock.advance)
     page = dura("task", engine.db_path, task_id).out
     for line in (
-        "spawned task",
+        "○ mail [0-9a-f]{8} +ready",
         "asyncio timer fired",
         "offer +cancelled",
         r"flight +attempt 2 of 5 in .*\n +✗ attempt 1 +OSError: no seats",
@@ -147,7 +147,7 @@ def test_the_name_of_a_question_hides_its_answer(dura: Command, engine: DurableE
     task_id, app = stalled.begin(engine, log_in)
     app.answer(task_id, "hunter2")
     stalled.work(engine, app)
-    assert '"[hidden]", answered by' in dura("task", engine.db_path, task_id).out
+    assert '"[hidden]" by' in dura("task", engine.db_path, task_id).out
 
 
 def test_requeue_says_that_it_does_not_wait_for_an_abandoned_step(

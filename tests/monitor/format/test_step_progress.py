@@ -9,7 +9,7 @@ from dura.monitor.format.format_values import NOTHING
 from dura.monitor.lists.tasks.tasks import steps_meter
 from dura.monitor.task.error import step_under_way
 from dura.monitor.task.header import summary
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.monitor.task.steps import givable_steps
 from dura.records import TaskDetail, Want
 from support.stores.stores import Address

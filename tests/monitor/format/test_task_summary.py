@@ -13,7 +13,7 @@ from dura.monitor import Monitor
 from dura.monitor.format.cells import plain, progress
 from dura.monitor.format.task_labels import task_name
 from dura.monitor.task.header import summary
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import CheckpointRow, TaskDetail, Want
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
@@ -105,8 +105,8 @@ def test_an_outcome_without_a_function_says_what_it_is(
         kind=kind,
     )
     fact = next(each for each in page_facts(replace(detail, checkpoints=(outcome,)), now) if each.step)
-    assert plain(fact.cells[0]).endswith(label)
-    assert result in plain(fact.cells[1]) if result else not plain(fact.cells[1])
+    assert plain(fact.label).endswith(label)
+    assert result in plain(fact.value) if result else not plain(fact.value)
     assert bool(fact.title) == has_value
 
 

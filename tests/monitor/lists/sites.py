@@ -13,7 +13,7 @@ from dura.monitor.format.cells import plain
 from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.task.explain import sentence
 from dura.monitor.task.header import summary
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import TaskQuery, Want
 from dura.redaction import Redaction
 from dura_tui.views.row_details import parameters
@@ -80,7 +80,7 @@ class Site:
 
     def shown(self, task_id):
         found, now = self.page(task_id), self.clock()
-        rows = [" ".join(map(plain, fact.cells)) for fact in page_facts(found, now)]
+        rows = [f"{plain(fact.label)} {plain(fact.value)}" for fact in page_facts(found, now)]
         return "\n".join([*map(plain, (*summary(found, now), *parameters(found))), *rows])
 
     def problems(self):

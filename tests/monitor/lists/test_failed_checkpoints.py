@@ -14,7 +14,8 @@ from dura.monitor.format.cells import plain
 from dura.monitor.task.error import error_lines, frames_of, short_path
 from dura.monitor.task.explain import task_sentence
 from dura.monitor.task.header import summary
-from dura.monitor.task.page import page_facts, retry_policy
+from dura.monitor.task.page import retry_policy
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import Want
 from monitor.lists import sites
 from support.scenarios.retried import retried
@@ -56,7 +57,7 @@ def place(site, task_id):
 
 def rows(site, task_id):
     found = page_facts(read(site, task_id), site.clock())
-    return [(plain(fact.cells[0]).strip(), plain(fact.cells[1])) for fact in found]
+    return [(plain(fact.label).strip(), plain(fact.value)) for fact in found]
 
 
 def in_a_checkpoint(step):
@@ -185,20 +186,19 @@ def test_a_failure_in_a_checkpoint_uses_up_an_attempt_of_the_task(site):
 def test_the_checkpoint_is_listed_as_failed_until_it_has_a_result(site):
     task_id = spawn(site, attempts=2)
     attempt(site, in_a_checkpoint)
-    assert rows(site, task_id)[:5] == [
+    assert rows(site, task_id) == [
         ("retry", "after 1m each time, no jitter"),
-        ("STEPS", ""),
         ("✓ render", '""'),
-        ("✗ send", "failed in attempt 1"),
-        ("ATTEMPTS", ""),
+        ("↻ send", "attempt 2 of 2"),
+        ("✗ attempt 1", "TimeoutError: no answer"),
     ]
     site.clock.advance(60)
     attempt(site, lambda step: step("send", str))
     assert [label for label, _ in rows(site, task_id) if "send" in label] == ["✓ send"]
 
 
-def test_a_task_without_steps_has_no_heading_for_them(site):
-    assert ("STEPS", "") not in rows(site, spawn(site))
+def test_a_task_without_steps_has_a_row_for_what_it_waits_for(site):
+    assert rows(site, spawn(site))[1:] == [("○ ready", "waits for a worker")]
 
 
 def test_a_retry_says_which_attempt_failed_and_when_the_next_one_starts(site):

@@ -10,10 +10,11 @@ from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, process_tas
 from dura.cli import main as dura
 from dura.monitor.format.cells import plain
 from dura.monitor.format.format_values import at
+from dura.monitor.format.table import CellContext
 from dura.monitor.task.error import error_lines
 from dura.monitor.task.explain import predicate, task_advice
 from dura.monitor.task.header import summary, why_lines
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import FACTS
 from dura.records import Cause, StackFrame, StepInProgress, Want
 from monitor.lists import sites
 from support.processes.waiting import wait_until
@@ -27,9 +28,10 @@ def read(site, task):
 
 
 def lines(site, task):
-    """The columns WHAT, VALUE and AT."""
-    found = page_facts(read(site, task), site.clock())
-    return [tuple(plain(fact.cells[column]).strip() for column in (0, 1, 3)) for fact in found]
+    """The columns STEP, OUTCOME and AT."""
+    snapshot = site.monitor.snapshot(Want(task_id=task.task_id))
+    rows = (FACTS.cells(fact, CellContext(snapshot)) for fact in FACTS.records(snapshot))
+    return [(plain(label).strip(), plain(value), plain(time)) for label, value, _, time in rows]
 
 
 def labels(site, task):
@@ -62,7 +64,7 @@ def test_undo_steps_are_named_and_kept_apart_from_the_steps(site, is_async):
     task = site.app.task(name="order")(async_order if is_async else order).spawn()
     with site.app.workers():
         wait_until(lambda: site.engine.get_task(task.task_id).state == "failed")
-    assert labels(site, task)[:6] == ["STEPS", "✓ reserve", "✓ charge", "UNDO STEPS", "✓ refund", "ATTEMPTS"]
+    assert [each for each in labels(site, task) if "✓" in each] == ["✓ reserve", "✓ charge", "✓ refund undo"]
     assert "the undo step refund ran" in place_of_error(site, task)
     assert "steps 2" in plain(summary(read(site, task), site.clock())[1])
 
@@ -76,7 +78,7 @@ def test_an_undo_step_that_has_failed_does_not_change_the_count_of_steps(site):
 
     task = order.spawn()
     site.work()
-    assert labels(site, task)[1:4] == ["✓ charge", "UNDO STEPS", "✗ refund"]
+    assert labels(site, task)[:2] == ["✓ charge", "✗ refund undo"]
     assert "steps 1" in plain(summary(read(site, task), site.clock())[1])
 
 
@@ -89,7 +91,7 @@ def test_a_wait_for_children_that_have_failed_is_not_ticked(site):
 
     task = whole.spawn()
     site.work()
-    assert labels(site, task)[1:3] == ["✓ parts", "✗ result of parts"]
+    assert labels(site, task)[0] == "✗ parts"
 
 
 def test_a_cancelled_task_lists_the_undo_steps_that_are_still_to_run(site):
@@ -101,11 +103,11 @@ def test_a_cancelled_task_lists_the_undo_steps_that_are_still_to_run(site):
 
     task = order.spawn()
     site.work()
-    assert "UNDO STEPS" not in labels(site, task)
+    assert not any("undo" in label for label in labels(site, task))
     site.engine.cancel_task(task.task_id, actor="ann")
-    assert labels(site, task)[-5:] == ["UNDO STEPS", "· refund", "· unreserve", "ACTIONS", "cancelled"]
+    assert labels(site, task)[-2:] == ["· refund undo", "· unreserve undo"]
     site.work()
-    assert labels(site, task)[-7:-4] == ["UNDO STEPS", "✓ refund", "✓ unreserve"]
+    assert [each for each in labels(site, task) if "undo" in each] == ["✓ refund undo", "✓ unreserve undo"]
 
 
 def test_wakes_and_a_refusal_are_listed_with_the_times_at_which_they_happened(site):
@@ -124,19 +126,19 @@ def test_wakes_and_a_refusal_are_listed_with_the_times_at_which_they_happened(si
         times.append(later(site))
         site.engine.wake_task(task.task_id, actor=actor)
         site.work()
-    assert lines(site, task)[2:8] == [
+    assert lines(site, task)[1:7] == [
         ("✗ attempt 1", "OSError: down", times[0]),
-        ("woken", "by ann", times[1]),
-        ("✗ attempt 2", "the same", times[1]),
-        ("woken", "by bob", times[2]),
+        ("◆ woken", "by ann", times[1]),
+        ("✗ attempt 2", "the same error", times[1]),
+        ("◆ woken", "by bob", times[2]),
         ("✓ attempt 3", "", times[2]),
         ("? review", "asks Ship it?", times[2]),
     ]
     end = later(site)
     site.engine.answer_question(task_id=task.task_id, answer=False, actor="eve")
     site.work()
-    assert ("✓ review", "no, answered by eve", end) in lines(site, task)
-    assert ("✗ attempt 1 failed", "GiveUp: refused", end) in lines(site, task)
+    assert ("✓ review", "no by eve", end) in lines(site, task)
+    assert ("✗ attempt 1", "GiveUp: refused", end) in lines(site, task)
 
 
 def test_an_action_on_many_tasks_is_listed_for_those_that_it_changed(site):

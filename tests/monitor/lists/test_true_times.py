@@ -158,7 +158,7 @@ def check(life: Life) -> None:
         for span in row.spans if row.run_id in known else ():
             middle = span.start + (span.end - span.start) / 2
             was_held = any(start <= middle <= end for start, (_, end) in zip(life.due, held, strict=True))
-            assert was_held or span.bar not in (Bar.RUNNING, Bar.FAILED), (row.cells[0], span)
+            assert was_held or span.bar not in (Bar.RUNNING, Bar.FAILED), (row.label, span)
 
 
 def _claims(attempt: AttemptRow, held: list[tuple[datetime, datetime]], now: datetime) -> int:

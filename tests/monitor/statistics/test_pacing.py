@@ -145,7 +145,7 @@ def test_a_notice_names_the_task_that_it_is_about(site, path):
     site.work()
     [notice] = site.found(f"meta:dura.notice_of={failed} meta:tenant=Müller")
     assert f"notification of broken {failed[-8:]} (failed)" in site.shown(notice)
-    assert re.search(r"NOTIFICATION OF *\n  ✗ broken .*no route", site.shown(notice))
+    assert re.search(r"↑ notification of broken .*no route", site.shown(notice))
     rows(path, "UPDATE tasks SET notice_of = ? WHERE task_id = ?", "0123abcd", notice)
     assert "notification of 0123abcd (removed)" in site.shown(notice)
 

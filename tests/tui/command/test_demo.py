@@ -132,7 +132,7 @@ def test_the_large_order_has_a_waterfall_worth_opening(monitor: Monitor) -> None
 
     wait_until(lambda: page().failed_calls)
     detail = page()
-    names = [plain(row.cells[0][1:]) for row in waterfall(detail, system_clock())]
+    names = [plain(row.label[1:]) for row in waterfall(detail, system_clock())]
     assert names[:7] == ["reserve", "charge", "release", "book_carrier", "pack 1…8", "ship", "receipt"]
     assert any("smtp.example" in (run.log or "") for run in detail.attempts)
 

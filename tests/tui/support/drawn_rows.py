@@ -18,7 +18,7 @@ def detail_of(engine: DurableEngine, clock: ManualClock, task_id: str) -> TaskDe
 
 
 def label(fact: Fact) -> str:
-    return plain(fact.cells[0]).strip()
+    return plain(fact.label).strip()
 
 
 def bars(

@@ -80,14 +80,13 @@ async def press_on(pilot: Screen, row: str, *keys: str) -> None:
     await pilot.press(*keys)
 
 
-def test_a_parent_is_printed_with_a_tree_and_the_progress_of_all_generations(store: Store) -> None:
+def test_a_parent_is_printed_with_its_children_and_the_progress_of_all_generations(store: Store) -> None:
     printed = store.dura("task", store.parent)
     for words in (
         "waits for 2 of 12 children",
         "10 of 16 descendants ended  1 failed",
-        "│ └ ◐ picture",
-        "└ ✗ page",
-        "and 4 more",
+        "\n  ✗ page",
+        f"filter parent:{store.parent} state:completed",
     ):
         assert words in printed
     assert "dura." not in printed

@@ -19,7 +19,7 @@ def rows_of(engine, clock, task_id):
 
 
 def said(rows):
-    return [(label(row), plain(row.cells[1])) for row in rows]
+    return [(label(row), plain(row.value)) for row in rows]
 
 
 async def show(pilot, task_id):
@@ -107,7 +107,7 @@ async def test_five_thousand_steps_are_three_rows_until_they_are_unfolded(path, 
 def test_a_map_of_ten_thousand_lists_eight_children_and_counts_the_others(engine, clock):
     task_id = waterfalls.with_map(engine, clock, 10_000)
     row = rows_of(engine, clock, task_id)["◐ vouchers"]
-    assert plain(row.cells[1]) == "44 of 10,000 ended"
+    assert plain(row.value) == "44 of 10,000 ended"
     assert list(map(label, row.parts)) == [
         *(f"✗ cus_{number}" for number in range(3, 24, 4)),
         *("✗ 5 more failed", "● cus_44", "● cus_45", "○ 9,954 ready", "✓ 33 completed"),

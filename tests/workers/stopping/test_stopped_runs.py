@@ -23,7 +23,7 @@ def test_only_a_run_that_has_begun_names_its_stopped_worker(engine, path, capsys
     give_back_runs(engine, [engine.claim_task(worker_id="web1:90:worker_1")], 5, have_begun=has_begun)
     engine.complete_run(run_id=engine.claim_task(worker_id="web2:77:worker_1").run_id)
     page = " ".join(page_of(path, task_id, capsys).split())
-    assert ("stopped on web1:90, resumed by web2:77" in page) == has_begun
+    assert ("worker stopped web1:90 → web2:77" in page) == has_begun
     with Monitor(path, clock=engine.now) as monitor:
         assert not any(each.lost for each in monitor.snapshot(Want(workers=True)).workers)
 
@@ -40,4 +40,4 @@ def test_an_async_task_that_outlasts_the_grace_period_shows_it(path, capsys):
         handle = export.spawn()
         with app.workers(1, grace=0):
             assert began.wait(60)
-    assert "stopped on" in page_of(path, handle.task_id, capsys)
+    assert "worker stopped" in page_of(path, handle.task_id, capsys)

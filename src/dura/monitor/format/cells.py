@@ -12,6 +12,7 @@ from typing import Final
 from dura.base.reserved_names import WaitKind
 from dura.base.states import SleepCause, State
 from dura.base.text.display import of_limit, printable
+from dura.db.tables.task_counters import REPLACED
 from dura.monitor.format.format_values import NOTHING, ago, ago_at_most, bar, compact, countdown
 from dura.records import Lease, Sleeper, TaskRow
 
@@ -39,6 +40,7 @@ GLYPHS: Final[dict[str, str]] = {
     State.COMPLETED: "✓",
     State.FAILED: "✗",
     State.CANCELLED: "⊘",
+    REPLACED: "⊘",
 }
 STYLES: Final[dict[str, str]] = {
     State.PENDING: "white",
@@ -50,14 +52,9 @@ STYLES: Final[dict[str, str]] = {
     State.COMPLETED: "green",
     State.FAILED: "red",
     State.CANCELLED: FAINT,
+    REPLACED: FAINT,
 }
 
-PRESENCE: Final = {
-    "alive": ("● alive", "green"),
-    "gone": ("✗ gone", "bold red"),
-    "unknown": ("? unknown", FAINT),
-}
-"""The label and style that show whether a worker's process is alive."""
 
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 _MAX_URGENT_SECONDS: Final = 30
@@ -110,10 +107,12 @@ def sign(name: str) -> Cell:
 def shown_state(task: TaskRow | Sleeper) -> str:
     """Return a task's stored state, or `RETRYING`, `NEEDS_YOU` or `BLOCKED` if that says why it sleeps.
 
+    A task that a requeue has replaced is `REPLACED`.
+
     A task is blocked if no worker's code can run it. The result is a key of `GLYPHS` and `STYLES`.
     """
     if isinstance(task, TaskRow) and task.state != State.SLEEPING:
-        return task.state
+        return REPLACED if task.replaced_by or task.activity.is_replaced else task.state
     cause, kind = task.cause if isinstance(task, Sleeper) else task.sleep_cause, task.activity.wait_kind
     if cause == SleepCause.DEFERRED:
         return BLOCKED
@@ -123,15 +122,14 @@ def shown_state(task: TaskRow | Sleeper) -> str:
 
 
 def task_state(task: TaskRow) -> Cell:
-    """Show a task's `shown_state`, or that a requeue has replaced the task."""
-    if task.replaced_by or task.activity.is_replaced:
-        return cell("⊘ replaced", FAINT)
+    """Show a task's `shown_state`."""
     return state(shown_state(task))
 
 
-def presence(name: str) -> Cell:
-    """Show whether a worker's process is alive, for example `✗ gone`."""
-    return cell(*PRESENCE.get(name, (printable(name), "")))
+def error_cell(error: str, style: str = "red") -> Cell:
+    """Show a printable error of the form `Type: message`, with its type in this style."""
+    kind, colon, message = error.partition(": ")
+    return ((kind, style), (colon + message, ""))
 
 
 def lease_countdown(expires_at: datetime | None, now: datetime) -> Cell:

@@ -189,11 +189,10 @@ def worker_name(worker_id: str) -> str:
     return found[1] if found else worker_id
 
 
-def who_lost(loss: Loss) -> str:
+def who_lost(loss: Loss, then: str = ", resumed by ") -> str:
     """Name the process that lost a run and the process that resumed it: `web1:90, resumed by web2:77`."""
     loser = worker_name if _is_in_one_process(loss) else worker_process
-    then = f", resumed by {successor(loss)}" if loss.taken_over_by else ""
-    return printable(f"{loser(loss.worker_id)}{then}")
+    return printable(loser(loss.worker_id) + (then + successor(loss) if loss.taken_over_by else ""))
 
 
 def successor(loss: Loss) -> str:

@@ -1,7 +1,6 @@
 """A task's relatives: its parent, the progress of its descendants, and their tree."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
@@ -11,14 +10,14 @@ from dura.base.states import LIVE, TERMINAL, OutcomeKind, State
 from dura.base.text.display import number, printable, short_id
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
+from dura.db.tables.task_counters import REPLACED
 from dura.monitor.format import cells
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell, plain
-from dura.monitor.format.format_values import at, at_least, children, what_remains
+from dura.monitor.format.format_values import at_least, what_remains
 from dura.monitor.format.task_labels import MAX_PARAMS_CHARS, task_cell, with_id
 from dura.monitor.lists.tasks.tasks import Caches, task_rows
-from dura.monitor.task.steps import Fact, row, section
+from dura.monitor.task.steps import Fact
 from dura.monitor.task.time_axis import Bar, span
-from dura.parsing.durations import duration
 from dura.records import Condition, TaskDetail, TaskRow
 from dura.records.monitor.list_rows import ChildGroup, Descendant, Family
 from dura.store.queries.decode_rows import grouped, json_of, record, shortened
@@ -176,12 +175,9 @@ def whose(detail: TaskDetail) -> Cell:
         return EMPTY
     if other is None:
         return cell(f"   {relation} {printable(short_id(task_id))} (removed)", FAINT)
-    [(state, style)] = cells.task_state(other)
-    return (
-        (f"   {relation} ", FAINT),
-        *with_id(other),
-        (f" ({state[2:]})" if other.state in TERMINAL else "", style),
-    )
+    state = cells.shown_state(other)
+    ended = cell(f" ({state})", cells.STYLES[state]) if other.state in TERMINAL else EMPTY
+    return ((f"   {relation} ", FAINT), *with_id(other), *ended)
 
 
 def family_progress(family: Family | None) -> Cell:
@@ -203,35 +199,24 @@ def family_progress(family: Family | None) -> Cell:
     )
 
 
-def relative_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
-    """Yield sections for the task that this one is a notice of, for its parent, and for its descendants."""
-    parent, reported = detail.parent, detail.reported
-    if reported is not None and (parent is None or parent.task_id != reported.task_id):
-        yield from (section("NOTIFICATION OF"), _relative(reported, "", reported.state, now))
-    if parent is not None:
-        yield from (section("PARENT"), _relative(parent, "", parent.state, now))
-    if detail.family is None:
-        return
-    yield section("CHILDREN")
-    tree, trunk = detail.family.tree, ""
-    for place, member in enumerate(tree):
-        following = next((each.depth for each in tree[place + 1 :] if each.depth <= member.depth), 0)
-        trunk, is_last = trunk[: 2 * (member.depth - 1)], following != member.depth
-        about = children(member.children) if member.children else ""
-        yield _relative(member.task, trunk + ("└ " if is_last else "├ "), about, now)
-        trunk += "  " if is_last else "│ "
-    if (more := detail.family.children - sum(member.depth == 1 for member in tree)) > 0:
-        how = cell(f"the filter parent:{short_id(detail.task.task_id)} lists all", FAINT)
-        yield Fact("children", row(cell(f"  and {more:,} more"), how))
-
-
-def elder_rows(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+def elder_rows(detail: TaskDetail) -> Iterator[Fact]:
     """Yield the waterfall's rows for the task's parent, and for the task that it is a notice of."""
     elders = {each.task_id: each for each in (detail.reported, detail.parent) if each is not None}
     for task in elders.values():
-        fact = _relative(task, "", task.state, now)
-        relation = "parent " if task is detail.parent else "notification of "
-        yield replace(fact, cells=row((("↑ ", FAINT), (relation, FAINT), *fact.cells[0][2:]), fact.cells[1]))
+        about = (printable(task.state), FAINT)
+        if task.replaced_by:
+            about = (f"replaced by {short_id(task.replaced_by)}", FAINT)
+        elif task.state == State.FAILED:
+            about = (printable(task.error or task.state), "red")
+        elif task.remaining is not None:
+            about = (f"waits for {what_remains(task.remaining)}", "magenta")
+        name, *rest = task_cell(task)
+        yield Fact(
+            f"task\0{task.task_id}",
+            (("↑ ", FAINT), ("parent " if task is detail.parent else "notification of ", FAINT), name),
+            ((f"{plain(tuple(rest))} ".lstrip(), ""), (f"{short_id(task.task_id)} ", FAINT), about),
+            relative=task,
+        )
 
 
 def children_by_spawn(detail: TaskDetail) -> dict[str, list[ChildGroup]]:
@@ -260,7 +245,7 @@ def child_rows(groups: Sequence[ChildGroup], detail: TaskDetail, now: datetime) 
     """Yield the waterfall's rows for these children: a few that matter, and one row for the others of each state."""
     room, by_state = _SHOWN[0], grouped(groups, lambda group: group.state)
     running = sum(group.count for group in by_state.get(State.RUNNING, ()))
-    for state in (*_ORDER, "replaced"):
+    for state in (*_ORDER, REPLACED):
         alike = by_state.get(state, [])
         total = sum(group.count for group in alike)
         listed = [task for group in alike for task in group.listed]
@@ -277,19 +262,21 @@ def child_rows(groups: Sequence[ChildGroup], detail: TaskDetail, now: datetime) 
 
 def _child(task: TaskRow, now: datetime, *, is_name_known: bool) -> Fact:
     """Return the row of a child. If its siblings or its step say its name, its key and parameters stand for it."""
-    ((state, style), *_), (name, *rest) = cells.task_state(task), task_cell(task)
+    state, (name, *rest) = cells.shown_state(task), task_cell(task)
     own = plain(tuple(rest)).strip()
-    value = cell(f"replaced by {short_id(task.replaced_by)}" if task.replaced_by else state[2:], FAINT)
+    value = cell(
+        f"replaced by {short_id(task.replaced_by)}" if task.replaced_by else cells.state_word(state), FAINT
+    )
     if task.error and task.state == State.FAILED and not task.activity.is_replaced:
-        kind, colon, message = printable(task.error).partition(": ")
-        value = ((kind, "red"), (colon + message, ""))
+        value = cells.error_cell(printable(task.error))
     elif steps := [each.step_name for each in task.activity.in_progress if each.step_name]:
         value = (("in ", FAINT), (printable(steps[0]), ""))
     end = task.ended_at or now
     worked = span(_BARS.get(task.state, _OTHER_BARS)[0], task.started_at, end) if task.started_at else ()
     return Fact(
         f"task\0{task.task_id}",
-        row(((state[:2], style), (own, "cyan") if own and is_name_known else name), value),
+        (*cells.sign(state), (own, "cyan") if own and is_name_known else name),
+        value,
         relative=task,
         spans=(*span(Bar.QUEUED, task.enqueued_at, task.started_at or end), *worked),
     )
@@ -297,15 +284,14 @@ def _child(task: TaskRow, now: datetime, *, is_name_known: bool) -> Fact:
 
 def _other_children(alike: Sequence[ChildGroup], count: int, parent_id: str, now: datetime) -> Fact:
     state, is_live = alike[0].state, alike[0].state in LIVE
-    [(word, style)] = cell("⊘ replaced", FAINT) if state == "replaced" else cells.state(state)
     more = " more" if count < sum(group.count for group in alike) else ""
     start = min(filter(None, (each.started_at or each.enqueued_at for each in alike)), default=None)
     end = now if is_live else max(filter(None, (each.ended_at for each in alike)), default=None)
     conditions = [Condition(field="parent", values=(parent_id,))]
-    conditions += [] if state == "replaced" else [Condition(field="state", values=(state,))]
+    conditions += [] if state == REPLACED else [Condition(field="state", values=(state,))]
     return Fact(
         f"children\0{alike[0].step_name}\0{state}",
-        row(((word[:2], style), (f"{number(count)}{more} {word[2:]}", ""))),
+        (*cells.sign(state), (f"{number(count)}{more} {cells.state_word(state)}", "")),
         children=tuple(conditions),
         spans=span(_BARS.get(state, _OTHER_BARS)[1], start, end),
     )
@@ -320,33 +306,11 @@ def awaited_children(detail: TaskDetail, width: int) -> Cell:
     words: list[tuple[str, str]] = []
     for state, count in counts.items():
         if count:
-            [(word, style)] = cells.state(state)
+            style = cells.STYLES[state]
             length = max(round(count / sum(counts.values()) * width), 1)
             bar.append(("─" * length, FAINT) if state == State.PENDING else ("━" * length, style))
-            words += [(f"  {word[:2]}", style), (f"{number(count)} {word[2:]}", "")]
+            words += [
+                (f"  {cells.GLYPHS[state]} ", style),
+                (f"{number(count)} {cells.state_word(state)}", ""),
+            ]
     return (*bar, *words)
-
-
-def _relative(task: TaskRow, branch: str, otherwise: str, now: datetime) -> Fact:
-    """Return the row of a related task, with its label and its error, what it waits for, or else `otherwise`."""
-    about = (printable(otherwise), FAINT)
-    if task.replaced_by:
-        about = (f"replaced by {short_id(task.replaced_by)}", FAINT)
-    elif task.state == State.FAILED:
-        about = (printable(task.error or otherwise), "red")
-    elif task.remaining is not None:
-        about = (f"waits for {what_remains(task.remaining)}", "magenta")
-    [(state, style)], (name, *rest) = cells.task_state(task), task_cell(task)
-    value = ((f"{plain(tuple(rest))} ".lstrip(), ""), (f"{short_id(task.task_id)} ", FAINT), about)
-    lasted = (
-        duration((task.ended_at - task.started_at).total_seconds())
-        if task.ended_at and task.started_at
-        else ""
-    )
-    shown = row(
-        ((f"  {branch}", FAINT), (state[:2], style), name),
-        value,
-        lasted,
-        at(task.ended_at or task.started_at, now),
-    )
-    return Fact(f"task\0{task.task_id}", shown, relative=task)

@@ -15,17 +15,25 @@ from typing import Final
 
 from dura.base.reserved_names import UNDO_QUESTION, awaited_spawn
 from dura.base.states import TERMINAL, OutcomeKind, State
-from dura.base.text.display import number, plural, printable
+from dura.base.text.display import folded, number, plural, printable
 from dura.monitor.format import cells
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell, plain
-from dura.monitor.format.format_values import attempt_of, children, json_line, successor, took, who_lost
+from dura.monitor.format.format_values import (
+    attempt_of,
+    children,
+    countdown,
+    json_line,
+    one_line,
+    took,
+    who_lost,
+    whole_duration,
+)
 from dura.monitor.lists.tasks.describe_wait import Awaited, awaited_by, next_try
 from dura.monitor.task.attempts import attempt_limit, is_listed, run_name
 from dura.monitor.task.error import failed_attempt, leading_call
 from dura.monitor.task.header import is_unfit, is_usual_wait, waiting_words
 from dura.monitor.task.page import (
     END_OF_CHAIN,
-    action_facts,
     discrepancy_facts,
     end_of_chain,
     step_facts,
@@ -34,18 +42,15 @@ from dura.monitor.task.page import (
 from dura.monitor.task.relatives import child_rows, children_by_spawn, elder_rows
 from dura.monitor.task.steps import (
     Fact,
-    error_cell,
     latest_end,
     named_checkpoint,
     next_declared_step,
     present_since,
-    row,
     step_key,
 )
 from dura.monitor.task.time_axis import Bar, Span, span
-from dura.records import AttemptRow, TaskDetail
+from dura.records import AttemptRow, FailedCall, TaskAction, TaskDetail
 from dura.records.monitor.list_rows import ChildGroup
-from dura.store.queries.decode_rows import grouped
 from dura.values import json_text
 
 BLOCKED: Final = "blocked"
@@ -65,13 +70,26 @@ _ON_A_STEP: Final = ("wake", "requeue", "reschedule")
 """The actions that stand between the attempts of a step."""
 
 
+_DONE: Final = {
+    "acknowledge": "acknowledged",
+    "answer": "answered",
+    "cancel": "cancelled",
+    "extend": "lease extended",
+    "release": "released",
+    "requeue": "requeued",
+    "reschedule": "rescheduled",
+    "send": "message sent",
+    "set-result": "result given",
+    "spawn": "spawned",
+    "stack": "stack requested",
+    "wake": "woken",
+}
+
+
 def waterfall(detail: TaskDetail, now: datetime) -> list[Fact]:
     """Return the rows of a task's waterfall."""
-    steps = {
-        name: replace(first, parts=tuple(others))
-        for name, (first, *others) in grouped(step_facts(detail, now), lambda fact: fact.step or "").items()
-    }
-    others = [*_with_children(steps, detail, now), *_runs(detail, now), *_actions(steps, detail, now)]
+    steps = step_facts(detail, now)
+    others = [*_with_children(steps, detail, now), *_runs(detail, now), *_actions(steps, detail)]
     others += _present(steps, detail, now)
     for fact in others:
         if fact.step in steps:
@@ -80,10 +98,10 @@ def waterfall(detail: TaskDetail, now: datetime) -> list[Fact]:
     rows += [fact for fact in others if fact.step not in steps]
     return [
         *(() if is_usual_wait(detail) else end_of_chain(detail)),
-        *elder_rows(detail, now),
+        *elder_rows(detail),
         *unlisted_steps(detail),
         *_folded(_in_order(rows)),
-        *discrepancy_facts(detail, now),
+        *discrepancy_facts(detail),
         *_result(detail, has_steps=bool(steps)),
     ]
 
@@ -112,7 +130,20 @@ def all_spans(fact: Fact) -> list[Span]:
     return inner if fact.is_repetition else [*fact.spans, *inner]
 
 
-def seconds_taken(fact: Fact) -> float | None:
+def time_taken(fact: Fact, now: datetime) -> Cell:
+    """Show how long a row took, or how long it is until its next attempt."""
+    if fact.due_at is not None:
+        return cell(f"in {countdown(fact.due_at, now)}" if fact.due_at > now else "due", "bold yellow")
+    if (seconds := _seconds_taken(fact)) is None:
+        return EMPTY
+    if fact.is_upper_bound and not fact.parts:
+        return cell(took(seconds, exact=False))
+    if fact.is_live or any(each.bar is Bar.RUNNING for each in fact.spans):
+        return cell(whole_duration(seconds))
+    return cell(f"{int(seconds * 10) / 10}s" if 1 <= seconds < 10 else took(seconds, exact=True))
+
+
+def _seconds_taken(fact: Fact) -> float | None:
     """Return how long a row took, without its time in the queue, or None if it only marks a moment."""
     spans = [each for each in fact.spans if each.bar not in (Bar.QUEUED, Bar.ACTION, Bar.LOST, Bar.BLOCKED)]
     if not spans or fact.children:
@@ -135,18 +166,20 @@ def _with_children(steps: dict[str, Fact], detail: TaskDetail, now: datetime) ->
         parts = list(child_rows(groups, detail, now))
         result = next((each.text for each in json_text.parts(fact.json or "") if each.name == "value"), None)
         if result and len(parts) == 1 and parts[0].relative and parts[0].relative.state == State.COMPLETED:
-            parts = [replace(parts[0], cells=row(parts[0].cells[0], cell(json_line(result), FAINT)))]
+            parts = [replace(parts[0], value=cell(json_line(result), FAINT))]
         steps[name] = replace(
             fact,
             key=spawn.key,
             step=name,
-            cells=row((fact.cells[0][0], *spawn.cells[0][1:]), _about_children(groups) or fact.cells[1]),
+            label=(fact.label[0], *spawn.label[1:]),
+            value=_about_children(groups) or fact.value,
+            is_upper_bound=False,
             spans=span(Bar.WAITING, began, ended),
             parts=(*parts, *fact.parts),
         )
     if groups := [group for each in families.values() for group in each]:
         label = (("+ ", FAINT), ("other children", ""))
-        yield Fact("children", row(label, _about_children(groups)), parts=(*child_rows(groups, detail, now),))
+        yield Fact("children", label, _about_children(groups), parts=(*child_rows(groups, detail, now),))
 
 
 def _about_children(groups: Sequence[ChildGroup]) -> Cell:
@@ -165,11 +198,12 @@ def _about_children(groups: Sequence[ChildGroup]) -> Cell:
 def _runs(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     """Yield the earlier rounds, the failures that no step's call explains, and the losses of workers."""
     for run in detail.attempts:
-        name, began = run_name(run, detail), latest_end(detail, run)
+        name, began, reason = run_name(run, detail), latest_end(detail, run), run.failure_reason or ""
         if run.state == State.FAILED and not is_listed(run, detail):
             yield Fact(
                 run.run_id,
-                row((("✗ ", "red"), (name, "")), error_cell(run.failure_reason or "")),
+                (("✗ ", "red"), (name, "")),
+                cells.error_cell(one_line(json_text.failure(reason).headline or reason, 300)),
                 f"why {name} failed",
                 failure=run.failure_reason,
                 run_id=run.run_id,
@@ -179,15 +213,19 @@ def _runs(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
                 spans=span(Bar.FAILED, began, run.ended_at),
             )
         elif run.state == State.COMPLETED and not _is_current(run, detail):
-            shown = row((("✓ ", "green"), (f"round {run.round}", "")), cell("restarted", FAINT))
-            yield Fact(run.run_id, shown, run_id=run.run_id, spans=span(Bar.DONE, began, run.ended_at))
+            label, spans = (("✓ ", "green"), (f"round {run.round}", "")), span(Bar.DONE, began, run.ended_at)
+            yield Fact(run.run_id, label, cell("restarted", FAINT), run_id=run.run_id, spans=spans)
         if (loss := run.loss) is not None:
-            who = who_lost(loss).partition(", resumed by")[0]
-            words = f"{who} → {printable(successor(loss))}" if loss.taken_over_by else who
+            words = who_lost(loss, then=" → ")
             times = f", the last of {number(run.reclaims)} losses" if run.reclaims > 1 else ""
             label = (("! ", "bold yellow"), ("worker stopped" if loss.stopped else "worker lost", "yellow"))
-            shown = row(label, cell(words + times, "yellow"))
-            yield Fact(f"loss\0{run.run_id}", shown, run_id=run.run_id, spans=span(Bar.LOST, loss.at or now))
+            yield Fact(
+                f"loss\0{run.run_id}",
+                label,
+                cell(words + times, "yellow"),
+                run_id=run.run_id,
+                spans=span(Bar.LOST, loss.at or now),
+            )
 
 
 def _is_current(run: AttemptRow, detail: TaskDetail) -> bool:
@@ -195,71 +233,88 @@ def _is_current(run: AttemptRow, detail: TaskDetail) -> bool:
     return run.round == detail.attempts[-1].round
 
 
-def _actions(steps: dict[str, Fact], detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+def _actions(steps: dict[str, Fact], detail: TaskDetail) -> Iterator[Fact]:
     """Yield the actions of operators. An answer has the row of its question in `steps`, which gets the reason."""
     answers = {
         each.end: name for name, fact in steps.items() for each in fact.spans if each.bar is Bar.ACTION
     }
-    for action, fact in zip(detail.actions, action_facts(detail, now), strict=True):
+    for place, action in enumerate(detail.actions):
         near = (name for at, name in answers.items() if action.at and abs(at - action.at) <= _MAX_AUDIT_LAG)
         if action.action == "answer" and (name := next(near, None)) is not None:
             reason = cell(printable(f": {action.reason}") if action.reason else "", FAINT)
-            steps[name] = replace(steps[name], cells=row(steps[name].cells[0], steps[name].cells[1] + reason))
+            steps[name] = replace(steps[name], value=steps[name].value + reason)
             continue
         if action.action == "send" and not action.reason:
             continue  # The conversation has the message and its sender.
-        label = (("◆ ", "cyan"), (plain(fact.cells[0]).strip(), ""))
-        step = fact.step if action.action in _ON_A_STEP else None
-        yield replace(fact, cells=row(label, fact.cells[1]), step=step, spans=span(Bar.ACTION, action.at))
+        call = _call_before(action, detail) if action.action in _ON_A_STEP else None
+        yield Fact(
+            f"action\0{place}",
+            (("◆ ", "cyan"), (printable(_DONE.get(action.action, action.action)), "")),
+            cell(printable(folded(f"by {action.actor}" + (action.reason and f": {action.reason}")))),
+            step=call.step_name if call else None,
+            spans=span(Bar.ACTION, action.at),
+        )
+
+
+def _call_before(action: TaskAction, detail: TaskDetail) -> FailedCall | None:
+    """The latest failed call before an action, among the steps that were unfinished at that time."""
+
+    def is_earlier(moment: datetime | None) -> bool:
+        return moment is not None and action.at is not None and moment < action.at
+
+    finished = {step.name for step in detail.checkpoints if is_earlier(step.finished_at)}
+    earlier = (call for call in reversed(detail.failed_calls) if is_earlier(call.ended_at))
+    return next((call for call in earlier if call.step_name not in finished), None)
 
 
 def _present(steps: dict[str, Fact], detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     """Yield a row for what an unfinished task does now, unless one of its `steps` says that."""
     task, run = detail.task, detail.attempts[-1] if detail.attempts else None
     if task.state == State.CANCELLED:
-        yield Fact(
-            _NOW, row((("⊘ ", FAINT), ("cancelled", ""))), spans=span(Bar.ACTION, task.ended_at or now)
-        )
+        yield Fact(_NOW, (("⊘ ", FAINT), ("cancelled", "")), spans=span(Bar.ACTION, task.ended_at or now))
     if task.state in TERMINAL or run is None:
         return
     since, kind = present_since(detail, now), awaited_by(task)
     if is_unfit(detail):
         for wait in detail.waits:
             if wait.step_name not in steps:
-                shown = row((("◐ ", "magenta"), (printable(wait.step_name), "")), cell("not reached", FAINT))
-                yield Fact(step_key(wait.step_name), shown, spans=span(Bar.WAITING, since, now))
+                label, spans = (
+                    (("◐ ", "magenta"), (printable(wait.step_name), "")),
+                    span(Bar.WAITING, since, now),
+                )
+                yield Fact(step_key(wait.step_name), label, cell("not reached", FAINT), spans=spans)
         called = printable(detail.code_change.called) if detail.code_change else "the code"
-        shown = row(
+        yield Fact(
+            BLOCKED,
             (("■ ", "bold red"), (called, "")),
             cell("not called" if detail.code_change else "incompatible", "red"),
+            spans=span(Bar.BLOCKED, now),
+            is_live=True,
         )
-        yield Fact(BLOCKED, shown, spans=span(Bar.BLOCKED, now), is_live=True)
     elif any(fact.is_live for fact in steps.values()):
         return
     elif kind is Awaited.FUNCTION:
         finished = [each.name for each in detail.checkpoints if each.is_step]
         step = next_declared_step(detail)
         name = step or (f"after {finished[-1]}" if finished else run_name(run, detail))
-        shown = row((("● ", "blue"), (printable(name), "")))
-        running = Fact(_NOW, shown, run_id=run.run_id, spans=span(Bar.RUNNING, since, now), is_live=True)
+        label = (("● ", "blue"), (printable(name), ""))
+        running = Fact(_NOW, label, run_id=run.run_id, spans=span(Bar.RUNNING, since, now), is_live=True)
         if step in steps:
             steps[step] = replace(running, key=step_key(step), step=step, parts=steps[step].parts)
         else:
             yield running
     else:
-        (state, style), *_ = cells.task_state(task)
+        state = cells.shown_state(task)
         is_ready, is_retry = kind is Awaited.WORKER, kind is Awaited.RETRY
         words = cell("waits for a worker", FAINT) if is_ready else waiting_words(task)
         failed = failed_attempt(detail) if is_retry else None
         yield Fact(
             _NOW,
-            row(
-                (
-                    (state[:2], style),
-                    (attempt_of(run.number, attempt_limit(detail)) if is_retry else state[2:], ""),
-                ),
-                words,
+            (
+                *cells.sign(state),
+                (attempt_of(run.number, attempt_limit(detail)) if is_retry else cells.state_word(state), ""),
             ),
+            words,
             step=named_checkpoint(failed.failure_reason) if failed else None,
             spans=span(Bar.QUEUED if is_ready else Bar.WAITING, since, now),
             due_at=None if is_ready or kind is Awaited.HANDLER else task.due_at,
@@ -269,7 +324,7 @@ def _present(steps: dict[str, Fact], detail: TaskDetail, now: datetime) -> Itera
 
 def _step(fact: Fact, detail: TaskDetail, now: datetime) -> Fact:
     """Complete the row of a step: sort its parts, and let it cover them and sum them up."""
-    label, value = fact.cells[:2]
+    label, value = fact.label, fact.value
     if any(each.bar is Bar.ACTION for each in fact.spans):
         value = tuple((text.removeprefix(", answered"), style) for text, style in value)
     elif len(value) == 1 and not value[0][1]:
@@ -284,7 +339,7 @@ def _step(fact: Fact, detail: TaskDetail, now: datetime) -> Fact:
         value = cell(next_try(retry), "yellow") if next_try(retry) and not retry.pauses else value
     failures = [part for part in fact.parts if part.failure and not part.relative]
     if not failures:
-        return replace(fact, cells=(label, value, *fact.cells[2:]))
+        return replace(fact, label=label, value=value)
     # An action comes before an attempt that began at the same moment, since it has caused that attempt.
     parts = _in_order(
         sorted(fact.parts, key=lambda part: all(each.bar is not Bar.ACTION for each in part.spans))
@@ -292,7 +347,7 @@ def _step(fact: Fact, detail: TaskDetail, now: datetime) -> Fact:
     latest = failures[-1]
     if waiting := next((part for part in parts if part.key == _NOW), None):
         parts.remove(waiting)
-        label, value = (waiting.cells[0][0], *label[1:]), cell(plain(waiting.cells[0][1:]), "yellow")
+        label, value = (waiting.label[0], *label[1:]), cell(plain(waiting.label[1:]), "yellow")
         fact = replace(fact, due_at=waiting.due_at, is_live=True)
     spans = [each for part in (fact, *parts) for each in part.spans]
     start = min((each.start for each in spans), default=None)
@@ -302,10 +357,13 @@ def _step(fact: Fact, detail: TaskDetail, now: datetime) -> Fact:
     own = [each for each in own if each.bar in (Bar.RUNNING, Bar.DONE)]
     brief = _count(failures) if fact.failure or fact.due_at else EMPTY
     if len(parts) == 1 and fact.failure and not fact.is_live:
-        return replace(fact, cells=row(label, latest.cells[1]), spans=latest.spans, parts=())
+        return replace(
+            fact, label=label, value=latest.value, is_upper_bound=False, spans=latest.spans, parts=()
+        )
     return replace(
         fact,
-        cells=(label, value, *fact.cells[2:]),
+        label=label,
+        value=value,
         spans=(*span(Bar.WAITING, start, end), *own),
         parts=tuple(_errors_once(parts)),
         folded_value=brief,
@@ -325,7 +383,7 @@ def _errors_once(rows: Sequence[Fact]) -> Iterator[Fact]:
     for fact in rows:
         error = fact.failure and json_text.failure(fact.failure).headline
         is_same = error and error == above
-        yield replace(fact, cells=row(fact.cells[0], cell("the same error", FAINT))) if is_same else fact
+        yield replace(fact, value=cell("the same error", FAINT)) if is_same else fact
         above = error or above
 
 
@@ -342,7 +400,7 @@ def _folded(rows: Sequence[Fact]) -> Iterator[Fact]:
     """Replace three or more consecutive rows that have ended alike, and differ only in a number, by one row."""
 
     def pattern(fact: Fact) -> object:
-        label = plain(fact.cells[0]).strip()
+        label = plain(fact.label)
         is_failed_run = fact.step is None and fact.failure is not None
         can_fold = label.startswith("✓") or is_failed_run
         return _NUMBER.sub("0", label) if can_fold and _NUMBER.search(label) else fact.key
@@ -360,21 +418,22 @@ def _folded(rows: Sequence[Fact]) -> Iterator[Fact]:
 
 def _repetition(key: str, alike: Sequence[Fact]) -> Fact:
     first, last = alike[0], alike[-1]
-    (sign, *_), names = first.cells[0], [_NUMBER.split(plain(each.cells[0][1:])) for each in (first, last)]
+    (sign, *_), names = first.label, [_NUMBER.split(plain(each.label[1:])) for each in (first, last)]
     name = "".join(one if one == other else f"{one}…{other}" for one, other in zip(*names, strict=False))
     spans = [each for fact in alike for each in fact.spans]
     start, end = (
         min((each.start for each in spans), default=None),
         max((each.end for each in spans), default=None),
     )
-    slowest = took(max(seconds_taken(fact) or 0.0 for fact in alike), exact=True)
+    slowest = took(max(_seconds_taken(fact) or 0.0 for fact in alike), exact=True)
     value = (
         (plural(len(alike), "step" if first.step else "round"), FAINT),
         (f", the slowest {slowest}", FAINT),
     )
     return Fact(
         key,
-        row((sign, (name, "")), _count(alike) if last.failure else value),
+        (sign, (name, "")),
+        _count(alike) if last.failure else value,
         last.title if last.failure else "",
         failure=last.failure,
         run_id=last.run_id,
@@ -388,6 +447,6 @@ def _result(detail: TaskDetail, *, has_steps: bool) -> Iterator[Fact]:
     """Yield a row for the work after the last step, if the task has a result or no step."""
     if detail.result is not None and detail.attempts and not (has_steps and detail.result == "null"):
         run = detail.attempts[-1]
-        shown = row((("✓ ", "green"), ("result", "")), cell(json_line(detail.result), FAINT))
+        label, value = (("✓ ", "green"), ("result", "")), cell(json_line(detail.result), FAINT)
         spans = span(Bar.DONE, latest_end(detail, run), run.ended_at)
-        yield Fact(_RESULT, shown, "result", detail.result, run_id=run.run_id, spans=spans)
+        yield Fact(_RESULT, label, value, "result", detail.result, run_id=run.run_id, spans=spans)

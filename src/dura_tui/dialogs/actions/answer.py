@@ -19,7 +19,7 @@ from dura.actions.action import Action, Choice
 from dura.actions.event_actions import Answer
 from dura.base.reserved_names import UNDO_QUESTION
 from dura.base.text.display import plural, printable, prose_lines
-from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell
+from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell, error_cell
 from dura.monitor.format.clipping import clip, clip_middle
 from dura.monitor.format.format_values import at, details, json_lines
 from dura.monitor.format.print_tables import lines, to_text
@@ -148,7 +148,7 @@ class DoubtDialog(AnswerDialog):
             question.append(cell(printable(f"✗ The last answer was refused: {refusal}"), "red"))
         return question, [
             fact("Began", (f"{at(began, self.now)}, with once=True", "")),
-            fact("Ended", ("without a result: ", ""), *_error(error)),
+            fact("Ended", ("without a result: ", ""), *error_cell(printable(error))),
         ]
 
     def answer_fields(self) -> Sequence[Widget]:
@@ -330,19 +330,13 @@ class UndoQuestionDialog(ActionDialog):
         found = [fact("Done", *done)] if done else []
         if (attempt := failed_attempt(detail)) is not None and (reason := attempt.failure_reason):
             error = clip(printable(json_text.failure(reason).headline), self.make_room() * 3 // 2)
-            found.append(fact("Failed", (f"{at(attempt.ended_at, self.now)}, ", ""), *_error(error)))
+            found.append(fact("Failed", (f"{at(attempt.ended_at, self.now)}, ", ""), *error_cell(error)))
             if (frame := raised_at(reason)) is not None:
                 found.append(fact("At", (printable(f"{frame.path}:{frame.line}"), "cyan")))
         return found
 
     def request(self, target: Target) -> Answer:
         return Answer(target=target, step=UNDO_QUESTION, seen_event=target.undo_question, **self.given)
-
-
-def _error(text: str) -> Cell:
-    """Return an error as one line, with its class in red."""
-    kind, colon, message = printable(text).partition(": ")
-    return (kind, "red" if colon else ""), (colon + message, "")
 
 
 def _detail_lines(told: str) -> list[Cell]:

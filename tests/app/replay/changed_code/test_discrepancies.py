@@ -10,7 +10,7 @@ import pytest
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, Monitor, Step, current_context
 from dura.monitor.format.cells import plain
 from dura.monitor.problems.collect import problems, with_verdict
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import Want
 from dura.redaction import Redaction
 from dura.testing import check_deploy
@@ -36,7 +36,7 @@ def said_once(engine, caplog, task_id, words):
     detail = look(engine, task_id).task
     [found] = detail.discrepancies
     if found.kind != "spawn":
-        assert sum(plain(fact.cells[1]).endswith(words) for fact in page_facts(detail, engine.now())) == 1
+        assert sum(plain(fact.value).endswith(words) for fact in page_facts(detail, engine.now())) == 1
     return found
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine, Monitor
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import Want
 from releases.stores.dumps import restore
 from support.stores.clocks import ManualClock

@@ -11,7 +11,7 @@ from dura import Monitor
 from dura.monitor.format.cells import plain
 from dura.monitor.problems.collect import problems, verdict, with_verdict
 from dura.monitor.task.header import summary
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import Want
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.redaction import MARK, Redaction
@@ -35,12 +35,8 @@ def test_the_page_has_the_question_that_was_not_answered(engine):
     detail = look(engine, task_id).task
     [call] = detail.discrepancies
     assert json.loads(call.unused)["details"] == {"token": MARK, "to": "bob"}
-    lines = [[plain(cell).strip() for cell in fact.cells[:2]] for fact in page_facts(detail, engine.now())]
-    start = lines.index(["THINGS TO CHECK", ""])
-    assert (lines[start + 1], lines[start + 2][0]) == (
-        ["≠ ok", "changed after it was answered"],
-        "not answered",
-    )
+    lines = [[plain(fact.label).strip(), plain(fact.value)] for fact in page_facts(detail, engine.now())]
+    assert lines[lines.index(["≠ ok", "changed after it was answered"]) + 1][0] == "not answered"
     assert "1 thing to check" in plain(summary(detail, engine.now())[2])
 
 

@@ -8,7 +8,7 @@ import pytest
 from dura import ActionRefused, Monitor
 from dura.base.states import OutcomeKind
 from dura.monitor.format.cells import plain
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import Want
 from dura.records.step_outcomes import Stored
 from dura.store.steps.checkpoint_rows import write
@@ -48,13 +48,11 @@ def test_a_write_is_shown_but_is_no_step_and_takes_no_time(engine, clock):
     detail = look(engine, task).task
     assert detail.task.steps_done == 2
     assert [step.seconds for step in detail.checkpoints[1:]] == [None, 5, None, None]
-    lines = [
-        [plain(fact.cells[column]).strip() for column in (0, 1, 2)] for fact in page_facts(detail, clock())
-    ]
+    lines = [[plain(fact.label), plain(fact.value)] for fact in page_facts(detail, clock())]
     assert [line for line in lines if line[0].startswith("→")] == [
-        ["→ emit('sold')", "returned true", ""],
-        [f"→ cancel('{task.task_id[-8:]}') #2", "refused: it has ended", ""],
-        ["→ add_schedule('nightly')", "done", ""],
+        ["→ emit('sold')", "returned true"],
+        [f"→ cancel('{task.task_id[-8:]}') #2", "refused: it has ended"],
+        ["→ add_schedule('nightly')", "done"],
     ]
 
 

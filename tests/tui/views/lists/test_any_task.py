@@ -24,7 +24,7 @@ from dura.base.states import SleepCause, State
 from dura.monitor.format import cells
 from dura.monitor.lists.store.name_charts import charts
 from dura.monitor.task.header import page_label, page_status, page_why, summary
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.monitor.task.relatives import awaited_children
 from dura.monitor.task.time_axis import Inks
 from dura.monitor.task.waterfall import waterfall

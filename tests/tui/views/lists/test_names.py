@@ -12,7 +12,7 @@ from dura.monitor.lists.tasks.leases_and_sleepers import SLEEPING
 from dura.monitor.problems.collect import problems
 from dura.monitor.task.explain import task_sentence
 from dura.monitor.task.header import summary, why_lines
-from dura.monitor.task.page import page_facts
+from dura.monitor.task.printed_waterfall import page_facts
 from dura.records import AuditQuery, FailureKey, Want
 from dura.redaction import MARK, Redaction
 from support.stores import stores
@@ -171,16 +171,16 @@ def test_relatives_are_named_as_in_the_lists(app, path, engine, clock):
 
     @app.task
     def book(ctx: Context):
-        ctx.map("pages", page, ["intro", "outro"])
+        ctx.spawn(page, "intro")
+        ctx.spawn(page, "outro")
 
     def relatives(task_id):
         found = page_facts(read(path, clock, task_id=task_id).task, clock())
-        return {each.relative.task_id: plain(each.cells[1]).split()[:2] for each in found if each.relative}
+        return {each.relative.task_id: plain(each.label + each.value) for each in found if each.relative}
 
     parent = book.options(key="book-7").spawn().task_id
     run_one(app, engine)
     children = relatives(parent)
-    assert sorted(title for title, _ in children.values()) == ["intro", "outro"]
-    for child, (_, shown_id) in children.items():
-        assert shown_id == child[-8:]
-        assert relatives(child) == {parent: ["book-7", parent[-8:]]}
+    for (child, shown), title in zip(children.items(), ["intro", "outro"], strict=True):
+        assert f"page {title} {child[-8:]}" in shown
+        assert f"book-7 {parent[-8:]}" in relatives(child)[parent]

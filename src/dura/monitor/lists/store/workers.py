@@ -144,8 +144,12 @@ def _presumed(tx: ReadTransaction, worker: WorkerRow, pool: PoolRow | None) -> S
 # --- showing ------------------------------------------------------------------------------------------------
 
 
-PRESENCES: Final = cells.PRESENCE | {"stopped": ("○ stopped", FAINT)}
-"""Labels for a worker's presence. `stopped` replaces `gone` if the pool shut down cleanly and left no lease."""
+_PRESENCES: Final = {
+    "alive": cell("● alive", "green"),
+    "gone": cell("✗ gone", "bold red"),
+    "unknown": cell("? unknown", FAINT),
+    "stopped": cell("○ stopped", FAINT),
+}
 
 
 def pool_of(worker: WorkerRow, snapshot: Snapshot) -> PoolRow | None:
@@ -155,7 +159,7 @@ def pool_of(worker: WorkerRow, snapshot: Snapshot) -> PoolRow | None:
 
 
 def presence_of(worker: WorkerRow, pool: PoolRow | None) -> str:
-    """Return the worker's presence as a key of `PRESENCES`, telling a clean stop from a death."""
+    """Return the worker's presence, or `stopped` if its pool shut down cleanly and left no lease."""
     has_stopped = (
         pool is not None and pool.presence == "stopped" and worker.presence == "gone" and not worker.leases
     )
@@ -170,8 +174,7 @@ def _presence(worker: WorkerRow, context: CellContext) -> Cell:
     pool = pool_of(worker, context.snapshot)
     if pool is not None and pool.blocked is not None:
         return cell("‖ blocked", "bold red")
-    name = presence_of(worker, pool)
-    return cell(*PRESENCES[name]) if name == "stopped" else cells.presence(name)
+    return _PRESENCES[presence_of(worker, pool)]
 
 
 def _first_expiry(worker: WorkerRow, context: CellContext) -> Cell:
