@@ -127,8 +127,8 @@ def test_only_steps_count_as_finished_and_each_failure_is_shown(
         "○ mail [0-9a-f]{8} +ready",
         "asyncio timer fired",
         "offer +cancelled",
-        r"flight +attempt 2 of 5 in .*\n +✗ attempt 1 +OSError: no seats",
-        r"hotel +attempt 2 of 5 in .*\n +✗ attempt 1 +OSError: no rooms",
+        r"flight +attempt 2 of 5 +in .*\n +✗ attempt 1 +OSError: no seats",
+        r"hotel +attempt 2 of 5 +in .*\n +✗ attempt 1 +OSError: no rooms",
     ):
         assert re.search(line, page), page
     found = dura("task", engine.db_path, task_id, "--json").json

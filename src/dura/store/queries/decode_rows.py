@@ -9,6 +9,7 @@ from functools import cache
 from typing import Any, Final, get_type_hints
 
 from dura.base.clock import moment_or_never
+from dura.base.grouping import grouped
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
 from dura.db.tables.task_counters import MAX_MESSAGE_CHARS
@@ -40,14 +41,6 @@ def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[s
         (limit,),
     )
     return [str(row[0]) for row in rows]
-
-
-def grouped[R, K](items: Iterable[R], key: Callable[[R], K]) -> defaultdict[K, list[R]]:
-    """Group items by a key. The groups and their items keep the order in which they first occur."""
-    groups: defaultdict[K, list[R]] = defaultdict(list)
-    for item in items:
-        groups[key(item)].append(item)
-    return groups
 
 
 def by_column(rows: Iterable[Row], column: str | int) -> defaultdict[str, list[Row]]:
