@@ -14,6 +14,7 @@ other stores. It is paused while the view reads all the data that the check need
 import os
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import count
@@ -343,10 +344,8 @@ class Feed:
     def _close_source(self) -> None:
         source, self._source = self._source, None
         if source is not None:
-            try:
+            with suppress(EngineError, OSError):
                 source.close()
-            except EngineError, OSError:
-                return
 
 
 _JUDGED_EVERY: Final = 10

@@ -1,11 +1,11 @@
 """Describes recent changes in a store: operator actions, workers that started or stopped, and new errors."""
 
-from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from dura.base.grouping import grouped
 from dura.base.text.display import printable, short_id
 from dura.filters import to_line
 from dura.monitor.format.cells import FAINT, Cell, Name, plain
@@ -13,7 +13,7 @@ from dura.monitor.format.format_values import worker_process
 from dura.monitor.format.task_labels import with_id
 from dura.monitor.problems.problem import text_filter
 from dura.monitor.problems.worker_problems import takeovers
-from dura.records import AuditQuery, AuditRow, Condition, Snapshot, WorkerRow
+from dura.records import AuditQuery, AuditRow, Condition, Snapshot
 
 AUDIT: Final = AuditQuery(limit=30)
 """The query for the audit entries that `changes` needs in its snapshot."""
@@ -112,9 +112,7 @@ def _pauses(snapshot: Snapshot) -> Iterable[Change]:
 
 def _workers(snapshot: Snapshot) -> Iterable[Change]:
     """Yield a change for each worker process that started working, or that exited without losing a run."""
-    processes: defaultdict[str, list[WorkerRow]] = defaultdict(list)
-    for worker in snapshot.workers:
-        processes[worker_process(worker.worker_id)].append(worker)
+    processes = grouped(snapshot.workers, lambda worker: worker_process(worker.worker_id))
     for process, workers in processes.items():
         name, where = (Name(printable(process)), "bold"), text_filter(process)
         first, last = [worker.first_seen for worker in workers], [worker.last_seen for worker in workers]

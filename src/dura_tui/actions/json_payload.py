@@ -6,7 +6,8 @@ it cannot be sent by mistake. In a merge, objects are merged key by key, at any 
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 from dura.monitor.format.format_values import is_cut
@@ -100,12 +101,14 @@ def beginnings(template: PayloadTemplate | None) -> tuple[str, ...]:
 def keys_of(template: PayloadTemplate) -> str:
     """Return the template as JSON with a placeholder for each value, or `null` for an event without payload."""
     value = _read(template.payload)
-    return "null" if value is None and template.source == "event" else _written(_emptied(value))
+    return "null" if value is None and template.source == "event" else _written(_with_leaves(value, _emptied))
 
 
 def values_of(template: PayloadTemplate) -> str:
     """Return the template as JSON with its values, and a placeholder for each redacted or blank value."""
-    return _written(_filled(_read(template.payload), written=template.source == "state"))
+    return _written(
+        _with_leaves(_read(template.payload), partial(_filled, written=template.source == "state"))
+    )
 
 
 def _read(text: str) -> object:
@@ -126,11 +129,16 @@ def _gap(kind: str) -> str:
     return f"\0{kind}"
 
 
-def _filled(value: object, *, written: bool) -> object:
+def _with_leaves(value: object, change: Callable[[object], object]) -> object:
+    """Return a JSON value with `change` applied to everything in it but its objects and lists."""
     if isinstance(value, dict):
-        return {key: _filled(item, written=written) for key, item in value.items()}
+        return {key: _with_leaves(item, change) for key, item in value.items()}
     if isinstance(value, list):
-        return [_filled(item, written=written) for item in value]
+        return [_with_leaves(item, change) for item in value]
+    return change(value)
+
+
+def _filled(value: object, *, written: bool) -> object:
     if written and value == "":
         return _gap(_KINDS[str])
     hidden = isinstance(value, str) and MARK in value
@@ -138,10 +146,6 @@ def _filled(value: object, *, written: bool) -> object:
 
 
 def _emptied(value: object) -> object:
-    if isinstance(value, dict):
-        return {key: _emptied(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_emptied(item) for item in value]
     hidden = isinstance(value, str) and (MARK in value or value == _gap(GAP))
     return _gap(GAP if hidden else _KINDS.get(type(value), GAP))
 

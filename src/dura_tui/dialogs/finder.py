@@ -86,7 +86,7 @@ class Finder(Dialog[Found]):
     def on_mount(self) -> None:
         self._list.can_focus = False
         self._entry.focus()
-        self.show_keys("enter go · ↑↓ choose · esc close")
+        self.box.show_keys("enter go", "↑↓ choose", "esc close")
         self.refit()
 
     def wants(self, want: Want) -> Want:

@@ -13,6 +13,8 @@ from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
 from dura.base.text.display import printable
+from dura.monitor.format.cells import FAINT
+from dura.monitor.format.print_tables import to_text
 from dura_tui.dialogs.dialog import Dialog, Menu, Paragraph, put
 from dura_tui.settings import bookmarks
 from dura_tui.settings.bookmarks import MAX_NAME_CHARS, Bookmark, SavedFiltersError
@@ -75,13 +77,10 @@ class SavedDialog(Dialog[Bookmark]):
 
     def _show_keys(self) -> None:
         if self._entry.has_focus:
-            keys = ["enter save", "tab list" if self._kept else ""]
+            self.box.show_keys("enter save", "tab list" if self._kept else "", "esc back")
         else:
-            keys = [
-                "enter show · d delete" if self._kept else "",
-                "tab save current filter" if self._entry.display else "",
-            ]
-        self.show_keys(" · ".join([*keys, "esc back"]))
+            in_list = ("enter show", "d delete") if self._kept else ()
+            self.box.show_keys(*in_list, "tab save current filter" if self._entry.display else "", "esc back")
 
     def _tell(self, text: str, style: str = "") -> None:
         put(self._message, Text.assemble((printable(text), style)))
@@ -94,7 +93,7 @@ class SavedDialog(Dialog[Bookmark]):
         self._asked = then
         self.set_focus(None)
         self._tell(question, "yellow")
-        self.show_keys(f"y {verb} · esc back")
+        self.box.show_keys(f"y {verb}", "esc back")
 
     def on_descendant_focus(self) -> None:
         """Withdraw a pending question if the user clicks the list or the name field, and update the key hints."""
@@ -160,7 +159,4 @@ def _words(bookmark: Bookmark) -> str:
 
 
 def _line(kept: Bookmark) -> Text:
-    text = Text(no_wrap=True, overflow="ellipsis")
-    text.append(printable(kept.name), "bold")
-    text.append(f"  {printable(_words(kept))}", "bright_black")
-    return text
+    return to_text(((printable(kept.name), "bold"), (f"  {printable(_words(kept))}", FAINT)))

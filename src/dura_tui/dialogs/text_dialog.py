@@ -51,7 +51,6 @@ class ReadingDialog(Dialog[None]):
         self._text_view = TextView()
         self._line = FilterLine(placeholder="any part of the text", id="search")
         self._hint = Paragraph(classes="hint")
-        self._part = ""
 
     def body(self) -> ComposeResult:
         yield self._text_view
@@ -68,16 +67,16 @@ class ReadingDialog(Dialog[None]):
         hint = (
             f"{MARK} hides a possible secret; start with --reveal to see it" if MARK in self._source else ""
         )
-        if self._part:
+        if self._text_view.searched:
             found = f"match {at} of {count} for" if count else "no match for"
-            hint = self.fit_text(f"{found} {printable(self._part)}")
+            hint = self.fit_text(f"{found} {printable(self._text_view.searched)}")
         put(self._hint, Text(hint))
-        keys = ["n next · N previous" if count else "", "/ search", "y copy" if self._source else ""]
-        self.show_keys(" · ".join([*keys, "↑↓ scroll", "esc back"]))
+        matches = ("n next", "N previous") if count else ()
+        self.box.show_keys(*matches, "/ search", "y copy" if self._source else "", "↑↓ scroll", "esc back")
 
     def action_search(self) -> None:
-        self._line.edit(self._part)
-        self.show_keys("enter search · esc back")
+        self._line.edit(self._text_view.searched)
+        self.box.show_keys("enter search", "esc back")
 
     def action_found(self, step: int) -> None:
         self._text_view.next_found(step)
@@ -86,9 +85,8 @@ class ReadingDialog(Dialog[None]):
     @on(Input.Submitted)
     def _search(self, event: Input.Submitted) -> None:
         event.stop()
-        self._part = event.value
         self._line.action_leave()
-        self._text_view.search(self._part)
+        self._text_view.search(event.value)
         self._say()
 
     @on(FilterLine.Left)
@@ -139,8 +137,7 @@ def help_lines(
     groups["Moving"] += [(shown, "", does) for shown, does in FIXED]
     for group, rows in (*groups.items(), ("In the dialog of an action", IN_DIALOGS)):
         lines += [cell(""), cell(group, "bold cyan"), *(line for row in rows for line in _key(*row, room))]
-    lines.append(cell(""))
-    lines.append(cell("Signs", "bold cyan"))
+    lines += [cell(""), cell("Signs", "bold cyan")]
     signs = [(glyph, cells.STYLES[name], cells.state_word(name)) for name, glyph in cells.GLYPHS.items()]
     signs.append(("◆", "cyan", "waits for an event"))
     lines += [(("  ", ""), (glyph, style), (f"  {word}", "")) for glyph, style, word in signs]

@@ -59,8 +59,8 @@ class HistoryView(View, can_focus=True):
         Binding("right", "move(1)", show=False),
         Binding("pageup", "move(-10)", show=False),
         Binding("pagedown", "move(10)", show=False),
-        Binding("home", "first", show=False),
-        Binding("end", "whole", show=False),
+        Binding("home", "go(0)", show=False),
+        Binding("end", "go(None)", show=False),
         Binding("enter", "screen.open", show=False),
     ]
 
@@ -203,26 +203,21 @@ class HistoryView(View, can_focus=True):
         cursor, starts = self._cursor, sorted(self._starts, reverse=step < 0)
         ahead = [each for each in starts if cursor is not None and (each - cursor) * step > 0]
         if starts:
-            self._go((ahead or starts)[0])
+            self.action_go((ahead or starts)[0])
 
     def action_move(self, step: int) -> None:
         """Move the cursor by `step` data points. Moving past the last point selects the whole period."""
         if self._history is not None:
             count = len(self._history.points)
             place = max((count if self._cursor is None else self._cursor) + step, 0)
-            self._go(place if place < count else None)
-
-    def action_first(self) -> None:
-        self._go(0)
-
-    def action_whole(self) -> None:
-        self._go(None)
+            self.action_go(place if place < count else None)
 
     def on_click(self, event: Click) -> None:
         if self._history is not None:
-            self._go(point_at(event.x, self.size.width, len(self._history.points)))
+            self.action_go(point_at(event.x, self.size.width, len(self._history.points)))
 
-    def _go(self, point: int | None) -> None:
+    def action_go(self, point: int | None) -> None:
+        """Move the cursor to a data point, or with None select the whole period."""
         history = self._history
         self._moment = None if history is None or point is None else history.points[point].began_at
         self.draw_again()

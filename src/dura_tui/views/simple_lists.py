@@ -10,7 +10,7 @@ from dura.base.text.display import printable, short_id
 from dura.base.text.display_zone import date_and_time
 from dura.filters.formatter import quoted
 from dura.monitor.format.cells import FAINT, GLYPHS, STYLES, Cell, cell, plain, state_word
-from dura.monitor.format.format_values import audit, compact
+from dura.monitor.format.format_values import compact
 from dura.monitor.format.table import CellContext, Column
 from dura.monitor.format.task_labels import label, task_cell, with_id
 from dura.monitor.lists.store.audit import AUDIT
@@ -332,13 +332,11 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
     def describe_row(self, record: AuditRow, snapshot: Snapshot) -> str:  # noqa: ARG002
         if record.at is None:
             return ""
-        told = audit(record.value)
-        if record.name:
-            told = told.replace(record.target, plain(with_id(record)), 1)
+        target = plain(with_id(record)) if record.name else record.target
+        counts = "" if record.total is None else f" ({record.after})"
         # The reason comes first, since a narrow list has no column for it.
-        reason = printable(record.reason or "")
-        told = f"{date_and_time(record.at)} {told}"
-        return f"because {reason}  {told.removesuffix(f', because {reason}')}" if reason else told
+        because = f"because {record.reason}  " if record.reason else ""
+        return f"{because}{date_and_time(record.at)} {record.action} {target}{counts} by {record.actor}"
 
 
 def _event_name(event: EventRow | AwaitedEvent) -> str:

@@ -35,6 +35,7 @@ class ColumnNeeds:
         self._latest: dict[str, Sequence[Cell]] = {}
         self._needs: dict[int, int] = {}
         """The width that each column needs, by its index, without the columns that tell the reader nothing."""
+        self.measure([column.label for column in columns], (), {})
 
     def measure(
         self, titles: Sequence[str], keys: Sequence[str], changed: Mapping[str, Sequence[Cell]]

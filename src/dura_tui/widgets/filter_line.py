@@ -24,6 +24,7 @@ from dura.base.text.display import printable
 from dura.errors import InvalidFilter
 from dura.filters.fields import FIELDS, Kind
 from dura.filters.formatter import quoted
+from dura.monitor.filter_sql import glob
 from dura.monitor.format.clipping import clip
 from dura.monitor.lists.store.queues import shown_counts
 from dura.records import Condition, CountRow, Snapshot
@@ -71,9 +72,7 @@ def total(counts: Sequence[CountRow], conditions: Sequence[Condition]) -> int | 
 
 def _matches(condition: Condition, row: CountRow) -> bool:
     found = {"state": row.state, "name": row.name, "queue": row.queue}[condition.field]
-    # Escape `[` and `?` for fnmatch, since `*` is the only wildcard in filters.
-    patterns = [value.replace("[", "[[]").replace("?", "[?]") for value in condition.values]
-    return any(fnmatchcase(found, pattern) for pattern in patterns) != condition.negated
+    return any(fnmatchcase(found, glob(value)) for value in condition.values) != condition.negated
 
 
 # --- completion ---------------------------------------------------------------------------------------------

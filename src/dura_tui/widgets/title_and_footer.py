@@ -138,9 +138,7 @@ def title_line(
         right.pop(-1 if right[-1][1] == "bright_black" else 0)
     room = width - sum(cell_len(text) + _GAP for text, _ in right) - 1
     text = Text(no_wrap=True, overflow="crop", end="")
-    brand = " dura "
-    if room < 14:
-        brand = ""
+    brand = " dura " if room >= 14 else ""
     text.append(brand, TITLE)
     cells, name = max(room - len(brand) - 1, 0), PurePath(path).name
     text.append(" " + (path if cell_len(path) <= cells else clip_middle(name, cells)))

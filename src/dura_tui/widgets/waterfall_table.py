@@ -9,8 +9,8 @@ from rich.cells import cell_len
 from textual.binding import Binding, BindingType
 
 from dura.base.text.display import number
-from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell, plain
-from dura.monitor.format.clipping import clip, clip_among
+from dura.monitor.format.cells import FAINT, TITLE, Cell, cell, plain
+from dura.monitor.format.clipping import clip_among, clip_cell
 from dura.monitor.format.table import Column
 from dura.monitor.task.steps import Fact
 from dura.monitor.task.time_axis import Inks, TimeAxis
@@ -268,9 +268,5 @@ def _brief(value: Cell, width: int) -> Cell:
 
 def _padded(pieces: Cell, width: int) -> Cell:
     """Cut or pad a cell to exactly `width` cells."""
-    text, found = clip(plain(pieces), width), list(EMPTY)
-    padding = " " * (width - cell_len(text))
-    for piece, style in pieces:
-        found.append((text[: len(piece)], style))
-        text = text[len(piece) :]
-    return (*found, (padding, ""))
+    cut = clip_cell(pieces, width)
+    return (*cut, (" " * (width - cell_len(plain(cut))), ""))

@@ -5,8 +5,9 @@ differs. Styles use the sixteen standard terminal colours. A state is always sho
 never by colour alone.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
+from itertools import groupby
 from typing import Final
 
 from dura.base.reserved_names import WaitKind
@@ -56,7 +57,7 @@ STYLES: Final[dict[str, str]] = {
 }
 
 
-_BARS: Final = " ▁▂▃▄▅▆▇█"
+EIGHTHS: Final = " ▁▂▃▄▅▆▇█"
 _MAX_URGENT_SECONDS: Final = 30
 
 
@@ -87,6 +88,11 @@ def plain(pieces: Cell) -> str:
 def joined(*parts: Cell, between: tuple[str, str] = ("  ", "")) -> Cell:
     """Return the parts that are not empty as one cell, with the piece `between` separating them."""
     return tuple(piece for part in parts if part for piece in (between, *part))[1:]
+
+
+def merged_styles(pieces: Iterable[tuple[str, str]]) -> Cell:
+    """Return the pieces as a cell in which neighbours of the same style are one piece."""
+    return tuple((plain(tuple(alike)), style) for style, alike in groupby(pieces, lambda piece: piece[1]))
 
 
 def state_word(name: str) -> str:
@@ -211,6 +217,6 @@ def bars(values: Sequence[int | None], height: int, peak: int = 0) -> list[str]:
                 continue
             # A value that is not zero is never invisible.
             eighths = max(round(value / peak * height * 8), 1) if value else 0
-            line += _BARS[min(max(eighths - level * 8, 0), 8)]
+            line += EIGHTHS[min(max(eighths - level * 8, 0), 8)]
         lines.append(line)
     return lines

@@ -16,6 +16,7 @@ from typing import Final
 
 from rich.cells import cell_len, set_cell_size
 
+from dura.base.grouping import grouped
 from dura.base.text.display import common_prefix
 from dura.monitor.format.cells import FAINT, Cell, Name, Sign, plain
 from dura.monitor.format.table import Column
@@ -195,9 +196,7 @@ def _word_start(prefix: str) -> int:
 
 
 def _without_twins(shown: dict[str, str], width: int) -> dict[str, str]:
-    alike: defaultdict[str, list[str]] = defaultdict(list)
-    for name, text in shown.items():
-        alike[text].append(name)
+    alike = grouped(shown, shown.__getitem__)
     for twins in (names for names in alike.values() if len(names) > 1):
         common = common_prefix(twins)
         # Prefer to show the whole word in which the names differ, because that is easier to read.
@@ -262,6 +261,15 @@ def cut_cell(pieces: Cell, column: Column, width: int, names: frozenset[str], ot
     if column.keeps_end and pieces[1:]:
         return _clip_before_end(pieces, width, names)
     return _clip_middle(_clip_marked(pieces, width, names), column, width)
+
+
+def clip_cell(pieces: Cell, width: int) -> Cell:
+    """Cut a cell at its end as `clip` cuts text, and keep its styles."""
+    rest, kept = clip(plain(pieces), width), []
+    for text, style in pieces:
+        kept.append((rest[: len(text)], style))
+        rest = rest[len(text) :]
+    return tuple(kept)
 
 
 def names_in(pieces: Cell, column: Column) -> list[str]:
@@ -361,11 +369,7 @@ def _clip_before_end(pieces: Cell, width: int, names: frozenset[str]) -> Cell:
     if (room := width - cell_len(end if is_fixed else _SHORT_COUNTDOWN.sub("9m 59s", end))) <= 0:
         return pieces[:-1]
     first = _clip_marked(pieces[:-1], room, names) if cell_len(before) > room else pieces[:-1]
-    rest, kept = clip(plain(first), room), []
-    for text, style in first:
-        kept.append((rest[: len(text)], style))
-        rest = rest[len(text) :]
-    return (*kept, (end, end_style))
+    return (*clip_cell(first, room), (end, end_style))
 
 
 def _clip_middle(pieces: Cell, column: Column, width: int) -> Cell:

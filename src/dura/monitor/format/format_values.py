@@ -6,6 +6,7 @@ or error can control the terminal.
 
 import json
 import re
+from contextlib import suppress
 from datetime import datetime
 from math import ceil
 from typing import Any, Final
@@ -124,6 +125,14 @@ def at_with_zone(moment: datetime | None, now: datetime) -> str:
 def is_cut(text: str | None) -> bool:
     """Whether a stored JSON value was truncated when it was read. Complete JSON never ends with an ellipsis."""
     return text is not None and text.endswith(_ELLIPSIS)
+
+
+def cut_string(text: str) -> str:
+    """Decode a JSON string that may be truncated, even in the middle of an escape sequence."""
+    for whole in (text, f'{text}"', text.rpartition("\\")[0] + '…"'):
+        with suppress(ValueError, RecursionError):
+            return str(json.loads(whole, strict=False))
+    return text
 
 
 def stored_size(text: str) -> str:
@@ -282,18 +291,3 @@ def failure_lines(reason: str, width: int = 0) -> list[str]:
     for part in filter(None, parts):
         lines += ["", *part] if lines else part
     return lines or json_lines(reason, width)
-
-
-def audit(entry: str) -> str:
-    """A stored audit entry on one line: `emit approved:ord_1 by ann@web1, because she phoned`."""
-    try:
-        value = json.loads(entry)
-    except ValueError, RecursionError:
-        value = None
-    if not isinstance(value, dict) or not value.get("action"):
-        return json_line(entry)
-    target = str(value.get("target") or "")
-    if value.get("total") is not None:
-        target += f" ({value.get('after')})"
-    because = f", because {value['reason']}" if value.get("reason") else ""
-    return printable(f"{value['action']} {target} by {value.get('actor')}{because}")

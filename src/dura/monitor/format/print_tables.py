@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.text import Text
 
 from dura.monitor.format.cells import FAINT, Cell, cell, plain
-from dura.monitor.format.clipping import cut_cell, names_in, told_apart
+from dura.monitor.format.clipping import cut_cell, names_in
 from dura.monitor.format.table import CellContext, Column, Table, widen
 from dura.records import Snapshot
 
@@ -86,27 +86,25 @@ class Page:
                 self.table(table, snapshot)
 
     def table(self, table: Table[Any], snapshot: Snapshot) -> None:
-        context = CellContext(snapshot, full_ids=self.piped, is_printed=True)
+        context = CellContext(snapshot, full_ids=self.piped)
         rows = [list(table.cells(record, context)) for record in table.records(snapshot)]
         needed = [
             max((cell_len(plain(row[place])) for row in rows), default=0)
             for place in range(len(table.columns))
         ]
         titled = [replace(column, label=column.title(context.now)) for column in table.columns]
-        widths = _all_widths(titled, needed)
+        widths = {place: max(needed[place], len(column.label)) for place, column in enumerate(titled)}
         if not self.piped:
             widths = _fitting_widths(titled, needed, widths, self._console.width)
         for place, width in widths.items():
-            if table.columns[place].named and needed[place] > width:
-                _shorten_names([row for row in rows if row[place]], place, width)
-            elif needed[place] > width:
+            if needed[place] > width:
                 _cut_cells(rows, place, table.columns[place], width)
         # Ids come first, where they are easy to copy.
         widths = dict(
             sorted(widths.items(), key=lambda item: (table.columns[item[0]].label != "ID", item[0]))
         )
         header = [
-            cell(column.label if len(column.label) <= widths.get(place, 0) else column.short, "bold")
+            cell(column.label if len(column.label) <= widths.get(place, 0) else "", "bold")
             for place, column in enumerate(titled)
         ]
         self._begun = True
@@ -120,11 +118,6 @@ class Page:
         self._console.file.writelines(captured.get().splitlines(keepends=True))
 
 
-def _all_widths(columns: Sequence[Column], needed: Sequence[int]) -> dict[int, int]:
-    """Return the width that each column needs to show everything, by column index."""
-    return {place: max(needed[place], len(column.label)) for place, column in enumerate(columns)}
-
-
 def _fitting_widths(
     columns: Sequence[Column], needed: Sequence[int], wanted: dict[int, int], room: int
 ) -> dict[int, int]:
@@ -135,7 +128,7 @@ def _fitting_widths(
         wanted, key=lambda place: (not columns[place].always_printed, columns[place].min_width)
     ):
         column = columns[place]
-        least = min(max(needed[place], len(column.short or column.label)), column.width or _MIN_COLUMN_CELLS)
+        least = min(max(needed[place], len(column.label)), column.width or _MIN_COLUMN_CELLS)
         if not needed[place]:
             continue
         if least + len(_GAP) > left:
@@ -144,16 +137,6 @@ def _fitting_widths(
         left -= least + len(_GAP)
     widen(widths, wanted, left)
     return widths
-
-
-def _shorten_names(rows: Sequence[list[Cell]], place: int, width: int) -> None:
-    """Shorten the name that begins each cell in column `place`, leaving space for the rest of the cell."""
-    following = max(cell_len(plain(row[place][1:])) for row in rows)
-    room = max(width - following, min(width, _MIN_COLUMN_CELLS))
-    shown = told_apart((row[place][0][0] for row in rows), room)
-    for row in rows:
-        (name, style), *rest = row[place]
-        row[place] = ((shown[name], style), *rest)
 
 
 def _cut_cells(rows: Sequence[list[Cell]], place: int, column: Column, width: int) -> None:

@@ -11,6 +11,7 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Any
 
+from dura.base.grouping import grouped
 from dura.base.text.display import printable, short_id
 from dura.base.text.display_zone import zone
 from dura.monitor.format import cells
@@ -29,14 +30,11 @@ class CellContext:
         now: datetime | None = None,
         *,
         full_ids: bool = False,
-        is_printed: bool = False,
     ) -> None:
         """Default `now` to the time of the snapshot. Ids are cut to their last eight characters unless `full_ids`."""
         self.snapshot = snapshot
         self.now = now or snapshot.taken_at
         self.full_ids = full_ids
-        self.is_printed = is_printed or full_ids
-        """Whether the output is printed, so that the reader cannot select a row and needs ids for the next command."""
 
     def id(self, identifier: str) -> str:
         """Return an id for display: shortened, unless `full_ids` is set."""
@@ -53,10 +51,7 @@ class CellContext:
 
     @cached_property
     def _workers_by_name(self) -> dict[str, list[str]]:
-        found: dict[str, list[str]] = {}
-        for worker_id in sorted(row.worker_id for row in self.snapshot.workers):
-            found.setdefault(worker_name(worker_id), []).append(worker_id)
-        return found
+        return grouped(sorted(row.worker_id for row in self.snapshot.workers), worker_name)
 
     @cached_property
     def paused_queues(self) -> frozenset[str]:
@@ -116,8 +111,6 @@ class Column:
     cell: Callable[[Any, CellContext], Cell] = lambda *_: EMPTY
     """Renders one record as this column's cell."""
     _: KW_ONLY
-    short: str = ""
-    """A shorter label, used when the full label does not fit."""
     min_width: int = 0
     """The minimum width of the table at which the monitor shows this column.
 

@@ -8,7 +8,7 @@ import json
 import re
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from functools import lru_cache
 from itertools import islice
@@ -18,7 +18,7 @@ from dura.base.text.display import common_prefix, printable, short_id
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell, plain
-from dura.monitor.format.format_values import cut_after, is_cut
+from dura.monitor.format.format_values import cut_after, cut_string, is_cut
 from dura.records import Lease, LostRun, Reason, TaskRow, Waiter
 from dura.records.monitor.list_rows import Approval, AuditRow, SeenTask, Sleeper
 from dura.records.monitor.task_detail import AwaitedTask, Label
@@ -333,7 +333,7 @@ def _flattened(text: str, path: _Path, depth: int = 0) -> Iterator[tuple[_Path, 
         for key, value in _members(text):
             yield from _flattened(value, (*path, key), depth + 1)
     elif text.startswith('"'):
-        word = _string(text)
+        word = cut_string(text)
         yield path, _Value(word or '""', word != MARK and any(map(str.isalpha, word)))
     else:
         yield path, _Value(text, is_word=False)
@@ -354,13 +354,5 @@ def _members(text: str) -> Iterator[tuple[str | int, str]]:
             position = len(text)
         texts.append(text[start:position])
     yield from (
-        enumerate(texts) if text[0] == "[" else zip(map(_string, texts[::2]), texts[1::2], strict=False)
+        enumerate(texts) if text[0] == "[" else zip(map(cut_string, texts[::2]), texts[1::2], strict=False)
     )
-
-
-def _string(text: str) -> str:
-    """Decode a JSON string that may be truncated, even in the middle of an escape sequence."""
-    for whole in (text, f'{text}"', text.rpartition("\\")[0] + '…"'):
-        with suppress(ValueError, RecursionError):
-            return str(_decoder.decode(whole))
-    return text

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from dura.base.clock import add_seconds
+from dura.base.grouping import grouped
 from dura.base.reserved_names import LIMIT_EVENT, RATE_EVENT
 from dura.base.states import State
 from dura.base.text.display import number, plural, printable
@@ -58,7 +59,7 @@ from dura.records import Cause, Holdup, PausedQueue, Reason, Snapshot, StackFram
 from dura.records.monitor.list_rows import strangers
 from dura.records.monitor.pools import living
 from dura.records.monitor.wait_reasons import LATE_SECONDS, LONG_WAIT_SECONDS
-from dura.store.queries.decode_rows import LAST_CHARACTER, grouped, moment_of
+from dura.store.queries.decode_rows import LAST_CHARACTER, moment_of
 lazy from dura.monitor.task import explain
 
 # --- reading ------------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from dura.db.read_transaction import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.monitor.format.cells import FAINT, Cell, cell, joined, plain
 from dura.monitor.format.format_values import ago, attempt_of, compact, one_line, worker_process
+from dura.monitor.lists.tasks.events_and_approvals import SOON_SECONDS
 from dura.monitor.problems.anomalies import MANY_RETRIES, with_symptoms
 from dura.monitor.problems.blocked_tasks import blocked_loop, holdup_problems, paused_by, why_paused
 from dura.monitor.problems.expectations import expectation_problems, without_replaced
@@ -57,8 +58,6 @@ QUESTIONS: Final = 50
 _TAKEOVER_SECONDS: Final = 60.0
 """Seconds for which a notice reports that a dead worker's runs were taken over."""
 
-_SOON_SECONDS: Final = 600.0
-"""A question that expires within this time is urgent."""
 
 _LARGE_LOG: Final = 256_000_000
 """The size in bytes above which a write-ahead log is reported, if it is also larger than the database file.
@@ -297,7 +296,7 @@ def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     since = min(
         (each.question.asked_at for each in asked if each.question and each.question.asked_at), default=None
     )
-    soon = expires is not None and (expires - now).total_seconds() < _SOON_SECONDS
+    soon = expires is not None and (expires - now).total_seconds() < SOON_SECONDS
     noun, verb, first, oldest = (
         ("question", "waits", "it", "")
         if len(asked) == 1

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final, Literal
 
 from dura.base.clock import add_seconds
+from dura.base.grouping import grouped
 from dura.base.reserved_names import UNDO_QUESTION
 from dura.base.text.display import number, printable, short_id
 from dura.base.text.shell_quoting import quoted, quoted_path
@@ -31,7 +32,7 @@ from dura.monitor.repair_sql import FAILED_WITH_IT, HANDLED, PARENT_ACKNOWLEDGED
 from dura.records import Condition, OpenFailures, Snapshot, TasksWithDiscrepancy
 from dura.records.discrepancy_kinds import DiscrepancyKind, words_of
 from dura.records.monitor.task_detail import ResumableTasks
-from dura.store.queries.decode_rows import by_column, grouped, moment_of
+from dura.store.queries.decode_rows import by_column, moment_of
 from dura.store.queries.engine_queries import UNACKNOWLEDGED, is_undone
 from dura.store.spawning.idempotency_keys import MAY_BE_OUTDATED, outdated_tasks
 from dura.store.statistics.baseline import series_of

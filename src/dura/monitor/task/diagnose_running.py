@@ -8,6 +8,7 @@ from functools import cache, cached_property, partial
 from typing import Final, NamedTuple
 
 from dura.base.clock import from_text
+from dura.base.grouping import grouped
 from dura.base.states import State
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
@@ -22,7 +23,7 @@ from dura.records.monitor.pools import (
     taking_tasks,
 )
 from dura.records.monitor.wait_reasons import LATE_SECONDS, LONG_WAIT_SECONDS
-from dura.store.queries.decode_rows import by_column, grouped, moment_of
+from dura.store.queries.decode_rows import by_column, moment_of
 from dura.store.scheduling.concurrency_limits import SLOTS_OF_KEY
 from dura.store.statistics.backlog_queries import latest_tasks
 from dura.store.statistics.baseline import name_usual

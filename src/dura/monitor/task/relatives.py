@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.base import reserved_names
+from dura.base.grouping import grouped
 from dura.base.reserved_names import WaitKind
 from dura.base.states import LIVE, TERMINAL, OutcomeKind, State
 from dura.base.text.display import number, printable, short_id
@@ -20,7 +21,7 @@ from dura.monitor.task.steps import Fact
 from dura.monitor.task.time_axis import Bar, span
 from dura.records import Condition, TaskDetail, TaskRow
 from dura.records.monitor.list_rows import ChildGroup, Descendant, Family
-from dura.store.queries.decode_rows import grouped, json_of, record, shortened
+from dura.store.queries.decode_rows import json_of, record, shortened
 
 MAX_COUNTED_DESCENDANTS: Final = 20_000
 """Maximum number of descendants that are counted, and of one task's children that `tree` chooses from."""

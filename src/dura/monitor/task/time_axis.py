@@ -8,10 +8,10 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from itertools import groupby, pairwise
+from itertools import pairwise
 from typing import Final, NamedTuple
 
-from dura.monitor.format.cells import FAINT, Cell
+from dura.monitor.format.cells import FAINT, Cell, merged_styles
 from dura.monitor.format.format_values import at
 from dura.parsing.durations import duration
 
@@ -153,8 +153,7 @@ class TimeAxis:
         for fold in self._folds:
             for place in range(fold.first_cell, fold.first_cell + fold.cells):
                 line[place] = (line[place][0], f"{line[place][1]} {inks.shade}".strip())
-        runs = groupby(line, key=lambda piece: piece[1])
-        return tuple(("".join(sign for sign, _ in pieces), style) for style, pieces in runs)
+        return merged_styles(line)
 
 
 def _long_pauses(work: Sequence[tuple[float, float]], first: float, last: float) -> list[tuple[float, float]]:

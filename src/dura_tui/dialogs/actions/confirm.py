@@ -471,14 +471,12 @@ class ActionDialog(Dialog[bool]):
             elif part := next((part for part in parts if part.size.height > _MIN_SCROLLING_ROWS), None):
                 part.styles.max_height = max(part.size.height - lacking, _MIN_SCROLLING_ROWS)
 
-    def cut_label(self, width: int) -> str:
-        return cut_labels([self.label], width, self._other_names)[0]
-
     def draw_heading(self) -> None:
         """Show the heading. If it does not fit, the target's label is cut, and not the words around it."""
         words = cell_len(self.heading_pattern.format(""))
         room = self.make_heading_room(cell_len(self.heading_pattern.format(self.label)))
-        if (heading := self.heading_pattern.format(self.cut_label(room - words))) != self.heading:
+        [label] = cut_labels([self.label], room - words, self._other_names)
+        if (heading := self.heading_pattern.format(label)) != self.heading:
             self.show_heading(heading, self.label.detail)
 
     def redraw(self) -> None:
@@ -537,7 +535,7 @@ class ActionDialog(Dialog[bool]):
 
     def draw_keys(self) -> None:
         """Draw what depends on the focus: the keys in the bottom border, the notes, and the button."""
-        self.show_keys(" · ".join(filter(None, self.hints())))
+        self.box.show_keys(*self.hints())
         put(self._notes, lines(self.notes()))
         self._button.update(to_text(self._button_cell()))
 

@@ -22,6 +22,7 @@ from textual.widget import Widget
 from textual.widgets import Input
 
 from dura.actions.event_actions import Emit
+from dura.base.grouping import grouped
 from dura.base.text.case_folding import contains
 from dura.base.text.display import number, plural, printable, short_id
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, cell
@@ -128,9 +129,9 @@ class EmitDialog(ActionDialog):
 
     def _emits(self, events: Sequence[str]) -> list[Cell]:
         """Return a line that lists the events. Many events are grouped, as in `30 approved:…`, rarest first."""
-        kinds: dict[str, list[str]] = {}
-        for event in filter(None, events):
-            kinds.setdefault(_kind(event) if len(events) > _EVENTS_NAMED else event, []).append(event)
+        kinds = grouped(
+            filter(None, events), lambda event: _kind(event) if len(events) > _EVENTS_NAMED else event
+        )
         groups = sorted(kinds.items(), key=lambda item: len(item[1]))
         counts = {
             printable(kind if names[1:] else names[0]): f"{number(len(names))} " if names[1:] else ""

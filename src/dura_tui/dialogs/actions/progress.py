@@ -81,9 +81,9 @@ class ProgressDialog(Dialog[bool]):
         self._report.display = bool(tally.reasons)
         self._report.show_lines([line for reason in tally.reasons for line in _lines(reason)])
         if tally.ended:
-            self.show_keys("esc close" + (" · ↑↓ scroll" if self._report.show_vertical_scrollbar else ""))
+            self.box.show_keys("esc close", "↑↓ scroll" if self._report.show_vertical_scrollbar else "")
         else:
-            self.show_keys("stopping …" if self._stop.is_set() else "esc stop (changes so far are kept)")
+            self.box.show_keys("stopping …" if self._stop.is_set() else "esc stop (changes so far are kept)")
 
     def action_stop(self) -> None:
         """Stop the bulk action after the current target."""

@@ -1,11 +1,11 @@
 """The Sleeping view, which lists open questions, awaited events, and the other sleeping tasks by due time."""
 
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from dura.base.grouping import grouped
 from dura.base.states import State
 from dura.base.text.display import number, plural, printable
 from dura.monitor.format.cells import EMPTY, FAINT, TITLE, Cell, cell
@@ -75,7 +75,7 @@ class SleepingView(ListView[Line]):
 
     def show_rows(self, context: CellContext) -> int:
         records = self.in_order(WAITING.records(context.snapshot))
-        groups = _grouped(records, lambda record: _HEADINGS.get(kind_of(record), _BY_DUE_TIME))
+        groups = grouped(records, lambda record: _HEADINGS.get(kind_of(record), _BY_DUE_TIME))
         rows: list[Row[Line]] = []
         for heading in (*_HEADINGS.values(), _BY_DUE_TIME):
             if not (members := groups.get(heading)):
@@ -95,7 +95,7 @@ class SleepingView(ListView[Line]):
 
     def _folded(self, records: Sequence[Waiting], context: CellContext) -> Iterator[Row[Line]]:
         selected = self.table.record
-        for key, members in _grouped(records, partial(_fold_key, context=context)).items():
+        for key, members in grouped(records, partial(_fold_key, context=context)).items():
             if len(members) > 1:
                 # The row under the cursor must not vanish into a fold when a similar task falls asleep.
                 if isinstance(selected, Sleeper) and any(
@@ -190,13 +190,6 @@ class SleepingView(ListView[Line]):
             ("enter", "fold" if fold.key in self._unfolded else "unfold", "screen.open"),
             *super().hints()[1:],
         ]
-
-
-def _grouped[Key](records: Sequence[Waiting], key: Callable[[Waiting], Key]) -> dict[Key, list[Waiting]]:
-    groups = defaultdict[Key, list[Waiting]](list)
-    for record in records:
-        groups[key(record)].append(record)
-    return groups
 
 
 def _can_fold(line: Line) -> bool:

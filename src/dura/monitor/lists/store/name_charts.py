@@ -10,13 +10,12 @@ from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from itertools import groupby
 from typing import Final
 
 from dura.base.text.display import number, plural, printable
 from dura.base.text.display_zone import in_zone
 from dura.db.read_transaction import ReadTransaction
-from dura.monitor.format.cells import FAINT, Cell, cell
+from dura.monitor.format.cells import EIGHTHS, FAINT, Cell, cell, merged_styles
 from dura.monitor.format.format_values import ago, at, compact, rate
 from dura.monitor.lists.store.pools import pools
 from dura.parsing.durations import duration
@@ -439,7 +438,6 @@ MARGIN: Final = 11
 
 POOL_START: Final = ("▲", "bold yellow")
 
-_SOLID: Final = " ▁▂▃▄▅▆▇█"
 _DOTTED: Final = " ⣀⣤⣶⣿"
 
 _TICK_MINUTES: Final = (5, 10, 15, 30, 60, 120, 180, 360, 720, 1_440, 2_880)
@@ -520,7 +518,7 @@ def _bars(plot: Plot, columns: _Columns, height: int) -> Iterator[Cell]:
             elif point == columns.cursor and sign != " ":
                 style = "bold"
             signs.append((sign, style))
-        yield ((label.rjust(MARGIN)[-MARGIN:], FAINT), *_joined(signs))
+        yield ((label.rjust(MARGIN)[-MARGIN:], FAINT), *merged_styles(signs))
 
 
 def _sign(plot: Plot, point: int, level: int, height: int) -> _Sign:
@@ -529,14 +527,14 @@ def _sign(plot: Plot, point: int, level: int, height: int) -> _Sign:
         return (" ", "") if level else ("·", FAINT)
     front, behind = (
         _part(value / plot.top * height, level, len(signs) - 1)
-        for value, signs in ((solid, _SOLID), (dotted, _DOTTED))
+        for value, signs in ((solid, EIGHTHS), (dotted, _DOTTED))
     )
     if front:
         # A tiny solid bar must not hide a much larger dotted bar that ends in the same line. In that case,
         # draw the dotted bar in the solid bar's colour.
         goes_on = level + 1 < height and _part(dotted / plot.top * height, level + 1, len(_DOTTED) - 1)
         hides = 2 * solid < dotted and front < behind and not goes_on
-        return _DOTTED[behind] if hides else _SOLID[front], plot.style
+        return _DOTTED[behind] if hides else EIGHTHS[front], plot.style
     if level == height - 1 and dotted > plot.top * 1.01:
         return "↑", plot.dotted_style
     return (_DOTTED[behind], plot.dotted_style) if behind and dotted > solid else (" ", "")
@@ -565,7 +563,7 @@ def _axis(history: History, columns: _Columns, marks: Collection[int]) -> list[C
     for column, point in enumerate(columns.points):
         if point == columns.cursor:
             line[column] = (line[column][0], "bold reverse")
-    return [(("└".rjust(MARGIN), FAINT), *_joined(line)), ((times, FAINT),)]
+    return [(("└".rjust(MARGIN), FAINT), *merged_styles(line)), ((times, FAINT),)]
 
 
 def _ticks(start: datetime, end: datetime, room: int) -> Iterator[tuple[int, str]]:
@@ -580,9 +578,3 @@ def _ticks(start: datetime, end: datetime, room: int) -> Iterator[tuple[int, str
         of_day = 60 * moment.hour + moment.minute
         if (1_440 * moment.toordinal() + of_day) % every == 0:
             yield int(offset / minutes * room), f"{moment:%H:%M}" if of_day else f"{moment:%a} {moment.day}"
-
-
-def _joined(signs: Sequence[_Sign]) -> Cell:
-    return tuple(
-        ("".join(sign for sign, _ in alike), style) for style, alike in groupby(signs, lambda each: each[1])
-    )

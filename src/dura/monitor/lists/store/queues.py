@@ -11,6 +11,7 @@ from math import inf
 from typing import Final
 
 from dura.base.clock import add_seconds
+from dura.base.grouping import grouped
 from dura.base.states import LIVE, TERMINAL, State
 from dura.base.text.display import printable
 from dura.db.read_transaction import LAST_ROWID, ReadTransaction
@@ -25,7 +26,7 @@ from dura.parsing.durations import duration
 from dura.records import CountRow, PausedQueue, PoolRow, QueueLimit, QueueRow, Snapshot, Want, WorkerRow
 from dura.records.monitor.list_rows import strangers
 from dura.records.monitor.pools import living
-from dura.store.queries.decode_rows import distinct, grouped, moment_of, name_of
+from dura.store.queries.decode_rows import distinct, moment_of, name_of
 from dura.store.queries.engine_queries import SLOTS_IN_USE
 from dura.store.statistics.backlog_queries import latest_tasks
 

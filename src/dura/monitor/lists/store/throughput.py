@@ -6,11 +6,12 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from dura.base.clock import add_seconds
+from dura.base.grouping import grouped
 from dura.db.read_transaction import ReadTransaction
 from dura.db.tables.task_counters import ERROR, MESSAGE
 from dura.records import TaskTimes, Throughput
 from dura.records.monitor.queries import Period
-from dura.store.queries.decode_rows import error_in, grouped, moment_of
+from dura.store.queries.decode_rows import error_in, moment_of
 from dura.store.statistics.backlog_queries import timed_tasks
 from dura.store.statistics.time_series import DAY, HOUR, REMOVED_BY_HOUR, REMOVED_LATELY, text_at
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from dura.base.clock import add_seconds
+from dura.base.grouping import grouped
 from dura.base.states import State
 from dura.base.text.display import number, printable
 from dura.db.concurrency.pool_ids import pool_number
@@ -17,7 +18,7 @@ from dura.db.read_transaction import ReadTransaction
 from dura.monitor.format import cells
 from dura.monitor.format.cells import EMPTY, FAINT, Cell, Name, cell
 from dura.monitor.format.format_values import ago
-from dura.monitor.format.table import CellContext, Column, Table, count, latest_first, per_minute
+from dura.monitor.format.table import CellContext, Column, Table, count, per_minute
 from dura.monitor.format.task_labels import task_name
 from dura.monitor.lists.store.pools import pools, presences, renewing_workers, stack_in
 from dura.monitor.lists.store.throughput import ended_by
@@ -25,7 +26,7 @@ from dura.monitor.lists.tasks.leases_and_sleepers import MAX_LEASES, all_leases,
 from dura.monitor.lists.tasks.progress import in_progress
 from dura.records import PoolRow, Snapshot, Want, WorkerRow
 from dura.records.monitor.pools import StaleRun, living
-from dura.store.queries.decode_rows import grouped, json_of, moment_of
+from dura.store.queries.decode_rows import json_of, moment_of
 from dura.store.statistics.backlog_queries import latest_failures, latest_tasks
 from dura.store.statistics.time_series import HOUR
 
@@ -213,24 +214,16 @@ WORKERS: Final[Table[WorkerRow]] = Table(
     key=lambda row: row.worker_id,
     empty="No worker has registered, and none was seen in the last hour.",
     columns=(
-        Column("WORKER", 0, _worker, sort="worker", sort_key="worker_id"),
-        Column("PRESENCE", 9, _presence, sort="presence", sort_key="presence"),
-        count("HOLDS", "leases", 5, "blue", capped="leases_capped", sort="holds"),
+        Column("WORKER", 0, _worker),
+        Column("PRESENCE", 9, _presence),
+        count("HOLDS", "leases", 5, "blue", capped="leases_capped"),
         Column("EXPIRES", 11, _first_expiry, min_width=90),
-        per_minute("PER MIN", "per_minute", min_width=100, sort="rate"),
-        count("DONE/H", "completed", 6, "green", capped="sampled", min_width=110, sort="done"),
-        count("FAILED/H", "failed", 8, "red", capped="sampled", min_width=118, sort="failed"),
-        Column(
-            "SINCE",
-            7,
-            _since,
-            right=True,
-            min_width=46,
-            sort="seen",
-            sort_key=lambda row: latest_first(row.last_seen),
-        ),
+        per_minute("PER MIN", "per_minute", min_width=100),
+        count("DONE/H", "completed", 6, "green", capped="sampled", min_width=110),
+        count("FAILED/H", "failed", 8, "red", capped="sampled", min_width=118),
+        Column("SINCE", 7, _since, right=True, min_width=46),
         Column("QUEUES", 12, _queues, min_width=134),
-        Column("DOING", 0, _doing, min_width=60, reserved=24),
+        Column("DOING", 0, _doing, min_width=60),
     ),
 )
 

@@ -8,6 +8,7 @@ from enum import Enum
 from functools import partial
 from typing import Final, NamedTuple
 
+from dura.base.grouping import grouped
 from dura.base.reserved_names import RATE_EVENT, RATE_STEP, SLEEP_EVENT, UNDO_QUESTION, WaitKind
 from dura.base.states import TERMINAL, SleepCause, State
 from dura.base.text.display import folded, number, plural, printable, short_id
@@ -23,7 +24,7 @@ from dura.records import Question, StepRetry, TaskRow, Waiter
 from dura.records.monitor.list_rows import Sleeper
 from dura.records.monitor.pools import Remaining
 from dura.records.monitor.task_detail import Activity, AwaitedTask, Debouncing, RateWait, RetryingTasks
-from dura.store.queries.decode_rows import by_column, field_of, grouped, json_of, moment_of, record, shortened
+from dura.store.queries.decode_rows import by_column, field_of, json_of, moment_of, record, shortened
 from dura.store.queries.engine_queries import FAILED_ATTEMPTS
 from dura.store.waits.wake_runs import IS_STEP_WAIT
 from dura.values.json_text import failure

@@ -24,6 +24,7 @@ from dura.monitor.format.table import (
     CellContext,
     Column,
     Table,
+    age,
     free_text,
     latest_first,
     name,
@@ -526,21 +527,13 @@ APPROVALS: Final[Table[Approval]] = Table(
     key=lambda row: row.question.event_name if row.question else f"{row.run_id} {row.event_name}",
     empty="Nothing waits for an answer or an event.",
     columns=(
-        Column("EXPIRES IN", 11, expiry_cell, sort="due", sort_key="timeout_at"),
-        Column("WAITS FOR", 0, _question_or_event, sort="event", sort_key="event_name"),
+        Column("EXPIRES IN", 11, expiry_cell),
+        Column("WAITS FOR", 0, _question_or_event),
         task_label(min_width=62),
         task_id(min_width=100),
-        name("STEP", "step_name", 14, min_width=90, sort="step"),
-        name("QUEUE", "queue", 12, min_width=140, sort="queue"),
-        Column(
-            "AGE",
-            8,
-            _waited,
-            right=True,
-            min_width=48,
-            sort="age",
-            sort_key=lambda row: latest_first(_began(row)),
-        ),
+        name("STEP", "step_name", 14, min_width=90),
+        name("QUEUE", "queue", 12, min_width=140),
+        Column("AGE", 8, _waited, right=True, min_width=48),
         Column("DETAILS", 0, details_cell, min_width=150),
     ),
 )
@@ -565,21 +558,6 @@ def heading(question: Question, now: datetime) -> Cell:
     )
 
 
-def _text(row: Approval, _: CellContext) -> Cell:
-    assert row.question is not None
-    return cell(folded(row.question.text), "bold")
-
-
-def _asked(row: Approval, context: CellContext) -> Cell:
-    assert row.question is not None
-    return cell(ago(row.question.asked_at, context.now), FAINT)
-
-
-def _wanted(row: Approval, _: CellContext) -> Cell:
-    assert row.question is not None
-    return cell(wanted(row.question))
-
-
 QUESTIONS: Final[Table[Approval]] = Table(
     title="Questions",
     want=lambda limit, _: Want(questions=limit),
@@ -589,9 +567,9 @@ QUESTIONS: Final[Table[Approval]] = Table(
     empty="No task is waiting for an answer.",
     columns=(
         task_id(min_width=0),
-        Column("QUESTION", 0, _text, sort_key="question.text"),
-        Column("ANSWER", 0, _wanted, min_width=20),
-        Column("ASKED", 7, _asked, min_width=30, right=True),
+        Column("QUESTION", 0, lambda row, _: cell(folded(row.question.text), "bold")),
+        Column("ANSWER", 0, lambda row, _: cell(wanted(row.question)), min_width=20),
+        age("ASKED", "question.asked_at", min_width=30),
         Column("EXPIRES IN", 11, expiry_cell, min_width=40),
         text("FOR", "question.to", 14, min_width=50),
         task_label(min_width=80),

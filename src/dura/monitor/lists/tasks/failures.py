@@ -19,6 +19,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from dura.base.clock import add_seconds
+from dura.base.grouping import grouped
 from dura.base.reserved_names import ANSWER, UNDO_QUESTION
 from dura.base.states import State
 from dura.base.text.display import number, plural, printable
@@ -52,7 +53,6 @@ from dura.store.queries.decode_rows import (
     by_column,
     error_in,
     error_text,
-    grouped,
     json_of,
     moment_of,
     name_of,
@@ -61,6 +61,7 @@ from dura.store.queries.decode_rows import (
 )
 from dura.store.spawning.idempotency_keys import GIVEN_KEY, outdated_tasks
 from dura.store.statistics.backlog_queries import latest_failures
+from dura.store.statistics.time_series import DAY, HOUR
 from dura.store.steps.failure_reasons import Origin, without_exception
 from dura.store.undo.descendants import undone_ancestors
 from dura.store.undo.undo_question import doubted_steps_in
@@ -337,7 +338,6 @@ _BURST_SECONDS: Final = 300.0
 """Maximum gap between two failed attempts that count as part of the same burst, in seconds."""
 
 _HOUR_BUCKET_SECONDS: Final = 300.0
-_DAY_BUCKET_SECONDS: Final = 3600.0
 
 
 class _Part(NamedTuple):
@@ -385,7 +385,7 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
                CASE WHEN count(message) = count(*) AND min(message) = max(message) THEN min(message) END
         FROM failure_counts WHERE period > ? AND attempts > 0 GROUP BY period, error
         """,
-        (add_seconds(tx.now, -24 * _DAY_BUCKET_SECONDS),),
+        (add_seconds(tx.now, -DAY),),
     )
     if len(totals) == _MAX_COUNTERS or tx.truncated:
         tx.truncated = False
@@ -509,7 +509,7 @@ def _groups(
         tasks_capped=tasks_capped,
         reaches_to=moment_of(since),
         hour_bucket_seconds=_HOUR_BUCKET_SECONDS,
-        day_bucket_seconds=_DAY_BUCKET_SECONDS,
+        day_bucket_seconds=HOUR,
     )
 
 
@@ -551,7 +551,7 @@ def _starts_of_periods(now: str) -> tuple[list[str], list[str]]:
     The result is cached, because every group needs the same one.
     """
     hour = [_five_minutes(add_seconds(now, -_HOUR_BUCKET_SECONDS * back)) for back in range(12)]
-    return hour, [add_seconds(now, -_DAY_BUCKET_SECONDS * back)[:13] for back in range(24)]
+    return hour, [add_seconds(now, -HOUR * back)[:13] for back in range(24)]
 
 
 def _five_minutes(moment: str) -> str:

@@ -456,26 +456,12 @@ SLEEPING: Final[Table[Sleeper]] = Table(
     key=lambda row: row.run_id,
     empty="No task is sleeping: no delay, retry, wait or sleep is pending.",
     columns=(
-        Column(
-            "DUE IN",
-            12,
-            lambda row, context: cells.due_countdown(row.due_at, context.now),
-            sort="due",
-            sort_key="due_at",
-        ),
-        Column(
-            "CAUSE",
-            10,
-            lambda row, _: cause_cell(row),
-            sort="cause",
-            sort_key=lambda row: awaited_by(row).cause[2:],
-        ),
+        Column("DUE IN", 12, lambda row, context: cells.due_countdown(row.due_at, context.now)),
+        Column("CAUSE", 10, lambda row, _: cause_cell(row)),
         task_label(min_width=50),
         task_id(min_width=100),
-        name("QUEUE", "queue", 14, min_width=120, sort="queue"),
+        name("QUEUE", "queue", 14, min_width=120),
         attempt(min_width=90),
-        Column(
-            "WAITS FOR", 0, _waits_for, sort="event", sort_key=lambda row: row.event_name or row.step_name
-        ),
+        Column("WAITS FOR", 0, _waits_for),
     ),
 )

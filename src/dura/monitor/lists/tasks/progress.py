@@ -96,7 +96,7 @@ def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
     )
 
 
-_MIN_SAMPLE_SECONDS: Final = 3.0
+MIN_SAMPLE_SECONDS: Final = 3.0
 """Minimum time, in seconds, over which a rate of progress is measured. A shorter sample is too noisy."""
 
 _SILENT_SECONDS: Final = 60.0
@@ -150,12 +150,12 @@ def per_second(attempt: AttemptRow, earlier: Progress | None = None) -> float | 
         return None
     if earlier is not None and earlier.at is not None:
         seconds = (last.at - earlier.at).total_seconds()
-        if seconds >= _MIN_SAMPLE_SECONDS:
+        if seconds >= MIN_SAMPLE_SECONDS:
             return max(last.done - earlier.done, 0) / seconds
     if attempt.interrupted or attempt.started_at is None:
         return None
     seconds = (last.at - attempt.started_at).total_seconds()
-    return last.done / seconds if seconds >= _MIN_SAMPLE_SECONDS else None
+    return last.done / seconds if seconds >= MIN_SAMPLE_SECONDS else None
 
 
 def progress_line(

@@ -10,16 +10,13 @@ from dura.monitor.format.cells import ALARM, EMPTY, FAINT, NO_VALUE, Cell, Name,
 from dura.monitor.format.format_values import ago, countdown
 from dura.monitor.format.table import CellContext, Column, Table
 from dura.monitor.lists.tasks.leases_and_sleepers import LEASES
-from dura.monitor.lists.tasks.progress import in_progress, percent, share
+from dura.monitor.lists.tasks.progress import MIN_SAMPLE_SECONDS, in_progress, percent, share
 from dura.monitor.lists.tasks.tasks import unreported_step
 from dura.parsing.durations import duration
 from dura.records import Lease, TaskRow
 
 _MAX_DRAIN_SECONDS: Final = 120
 """If a lease's length is not known, its bar is full until this much is left."""
-
-_MIN_SAMPLE_SECONDS: Final = 3
-"""How long a task must have reported its progress before its remaining time is estimated."""
 
 
 @cache
@@ -99,7 +96,7 @@ def _pace(lease: Lease, context: CellContext) -> Cell:
         return EMPTY
     taken = (report.at - lease.held_since).total_seconds()
     left = taken * (1 - part) / part - (context.now - report.at).total_seconds()
-    is_known = taken >= _MIN_SAMPLE_SECONDS and 1 <= left < 1e9
+    is_known = taken >= MIN_SAMPLE_SECONDS and 1 <= left < 1e9
     return cell(f"{duration(float(int(left)))} left", FAINT) if is_known else EMPTY
 
 
