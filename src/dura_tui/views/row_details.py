@@ -21,7 +21,7 @@ from dura.monitor.task.steps import Fact
 from dura.monitor.task.time_axis import Inks
 from dura.monitor.task.waterfall import BLOCKED, all_spans, leading_key, waterfall
 from dura.records import Snapshot, StackFrame, TaskDetail
-from dura.records.code_change import DANGER, CodeChange
+from dura.records.code_change import DANGER, CallKind, CodeChange
 from dura.values import json_text
 from dura_tui.widgets.text_view import failure_view, json_view
 from dura_tui.widgets.waterfall_table import WaterfallLines
@@ -110,6 +110,8 @@ def cures(detail: TaskDetail, room: Room) -> list[Cell]:
     if (change := detail.code_change) is None:
         return wrap(cell(explain.cannot_run(detail.why[0]) if detail.why else ""), width, by_words=True)
     lines = [*_difference(change, detail, width), EMPTY, *explain.cure_lines(change)]
+    if change.kind is not CallKind.SPAWN:
+        lines.append(cell("Pass the Step in place of the name: ctx.step(Step(...), ...)", FAINT))
     lines = [part for line in lines for part in _hanging(line, width)]
     return lines if len(lines) <= room.height else [line for line in lines if plain(line).strip()]
 

@@ -110,6 +110,25 @@ def test_a_cancelled_task_lists_the_undo_steps_that_are_still_to_run(site):
     assert [each for each in labels(site, task) if "undo" in each] == ["✓ refund undo", "✓ unreserve undo"]
 
 
+@pytest.mark.parametrize(("is_irreversible", "named"), [(False, ("refund", "restock")), (True, ())])
+def test_a_task_that_asks_names_its_undo_steps_only_if_all_will_run(site, is_irreversible, named):
+    @site.app.task(name="order", attempts=1)
+    def order(ctx: Context) -> None:
+        ctx.on_failure("restock", str)
+        ctx.step(Step("ship", irreversible=is_irreversible), str)
+        ctx.on_failure("refund", str)
+        raise KeyError("postcode")
+
+    task = order.spawn()
+    site.work()
+    detail = read(site, task)
+    assert (detail.undo_question is not None, detail.undo_if_chosen) == (True, named)
+    site.engine.answer_question(task_id=task.task_id, answer="fail")
+    site.work()
+    ran = tuple(step.name for step in read(site, task).checkpoints if step.name in ("refund", "restock"))
+    assert ran == (named or ("refund",))
+
+
 def test_wakes_and_a_refusal_are_listed_with_the_times_at_which_they_happened(site):
     errors = [OSError("down"), OSError("down")]
     pause = RetryStrategy(kind="fixed", base_seconds=600)

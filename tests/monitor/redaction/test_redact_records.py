@@ -120,7 +120,7 @@ def test_rules_of_another_kind_are_refused(path: Address, redaction: Any) -> Non
 NAMES = {
     "action", "actor", "after", "cause", "claim_token", "emitted_by", "event_name", "failed_at", "idempotency_key", "key",
     "latest_task_id", "name", "names", "namespace", "next_page", "origin", "path", "presence", "queue", "reading", "relation",
-    "left_undo", "copied_from", "failed_step", "holds_schedule", "label",
+    "left_undo", "copied_from", "failed_step", "holds_schedule", "undo_if_chosen", "label",
     "run_id", "sleep_cause", "source", "state", "step_name", "steps", "steps_after", "taken_from", "target", "task_id",
     "task_name", "truncated", "wake_event", "worker_id", "by", "field", "values", "retry", "ending", "form", "to", "unreached",
     "paused_by", "moved", "holders", "in_use", "taken_over_by", "kind", "parent_id", "app", "cron", "tz", "missed", "overlap", "host", "version",

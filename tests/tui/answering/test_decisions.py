@@ -157,7 +157,7 @@ async def test_resume_or_undo_shows_the_evidence_and_waits_for_a_choice(path, en
         )
         assert LIT not in text(pilot)
         await pilot.press("down", "down")
-        await says(pilot, "▲ runs the undo steps", f"{LIT}Undo")
+        await says(pilot, "▲ runs refund, then fails", f"{LIT}Undo")
         await pilot.press("y")
         await says(pilot, "✓ answered order")
     orders.drain()

@@ -31,7 +31,9 @@ async def test_the_smallest_screen_has_both_cures_whole(path, engine, clock, nam
     task_id = waterfalls.renamed(engine, clock, *names)
     async with running(path, clock, size=(80, 24)) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "■ blocked   the code has changed", "not called", "ctx.patched")
+        await says(
+            pilot, "■ blocked   the code has changed", "not called", "ctx.patched", "ctx.step(Step(...), ...)"
+        )
         difference = (
             f"This task ran reserve → {names[0]} → settle",
             f"The code calls reserve → {names[1]} → …",

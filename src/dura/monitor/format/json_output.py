@@ -78,7 +78,7 @@ _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
     CheckpointRow: ("seems_waited",),
     Family: ("replaced", "groups"),
     DeferredTasks: ("unfit_kind", "code_change"),
-    TaskDetail: ("holds_schedule", "code_change"),
+    TaskDetail: ("holds_schedule", "code_change", "undo_if_chosen"),
     Waiter: ("kind", "subject"),
     FailureInfo: ("reason_text",),
     Reason: ("unfit_kind", "blocks"),

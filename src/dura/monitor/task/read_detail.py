@@ -137,6 +137,9 @@ def task_detail(tx: ReadTransaction, task_id: str, caches: Caches) -> TaskDetail
         else None,
         app=next((each.app for each in registered_tasks(tx) if each.name == task.name), None),
         undo_steps=tuple(ending.undo_steps or registered) if ending else (),
+        undo_if_chosen=_undo_if_chosen(tx, task_id)
+        if task.activity.asks_before_undo and not row["copied_from"]
+        else (),
         actions=task_actions(tx, task_id),
         holds_schedule=next(
             (s.name for s in schedules if s.held_for and s.held_for.task_id == task_id), None
@@ -158,6 +161,13 @@ def _with_earlier_steps(tx: ReadTransaction, detail: TaskDetail) -> TaskDetail:
     )
     activity = replace(detail.task.activity, earlier_steps=frozenset(row[0] for row in rows))
     return replace(detail, task=replace(detail.task, activity=activity))
+
+
+def _undo_if_chosen(tx: ReadTransaction, task_id: str) -> tuple[str, ...]:
+    """Return a task's undo steps in the order in which they run, or none if an irreversible step may bar some."""
+    if tx.first("SELECT 1 FROM dura_calls WHERE task_id = ? AND effect IS NOT NULL LIMIT 1", (task_id,)):
+        return ()
+    return tuple(str(each[0]) for each in reversed(tx.rows(UNDO_STEPS, (task_id,))))
 
 
 def _can_skip_undo(row: Row, checkpoints: Sequence[CheckpointRow], registered: Sequence[str]) -> bool:

@@ -629,6 +629,8 @@ class TaskDetail:
     """Internal: the schedule that holds its due times until this task has ended."""
     code_change: CodeChange | None = None
     """Internal: the new call that blocks the task, because it may repeat a finished one."""
+    undo_if_chosen: tuple[str, ...] = ()
+    """Internal: the undo steps that the answer `fail` to `undo_question` runs, in order. Empty if that is unknown."""
 
     @property
     def undo_question(self) -> Question | None:

@@ -250,7 +250,7 @@ class UndoQuestionDialog(ActionDialog):
         step = clip_middle(self._failed_step, _MAX_STEP_CELLS) or "what has failed"
         return [
             Choice("Resume", again, f"tries {step} again"),
-            Choice("Undo", fail, "runs the undo steps, then fails", is_risky=True),
+            Choice("Undo", fail, f"runs {self._undo_steps}, then fails", is_risky=True),
         ]
 
     def wants(self, want: Want) -> Want:
@@ -288,6 +288,13 @@ class UndoQuestionDialog(ActionDialog):
     def _failed_step(self) -> str:
         attempt = self._detail and failed_attempt(self._detail)
         return printable(attempt.failed_step or "") if attempt else ""
+
+    @property
+    def _undo_steps(self) -> str:
+        """The undo steps that will run, as `refund and restock`, or as `refund and 2 more`."""
+        steps = self._detail.undo_if_chosen if self._detail else ()
+        names = [clip_middle(printable(step), _MAX_STEP_CELLS) for step in steps]
+        return " and ".join([names[0], f"{len(names) - 1} more"] if names[2:] else names) or "the undo steps"
 
     def is_harmless(self) -> bool:
         return not (self.menu.highlighted or self._question)
