@@ -123,10 +123,10 @@ class Store:
         )
 
     def shows(self, table: Table[Any], *columns: str, **want: Any) -> dict[str, tuple[str, ...]]:
-        """What a list shows in these columns, named as for `--sort`, by the keys of its rows."""
+        """What a list shows in these columns, named as for `--sort` or else by label, by the keys of its rows."""
         snapshot = self.monitor.snapshot(Want(**want))
         context = CellContext(snapshot)
-        places = [[column.sort for column in table.columns].index(name) for name in columns]
+        places = [[column.sort or column.label for column in table.columns].index(name) for name in columns]
         rows = {table.key(record): table.cells(record, context) for record in table.records(snapshot)}
         return {
             key: tuple("".join(part for part, _ in cells[place]) for place in places)
@@ -222,7 +222,7 @@ def test_queues_count_their_tasks(store: Store) -> None:
 
 
 def test_workers_count_what_they_hold_and_did(store: Store) -> None:
-    shown = store.shows(WORKERS, "holds", "done", "failed", workers=True)
+    shown = store.shows(WORKERS, "HOLDS", "DONE/H", "FAILED/H", workers=True)
     assert shown.keys() == {"w0", "w1", "w2"}
     counted = store.group(
         "claimed_by || state FROM runs WHERE state = 'running' OR completed_at >= ?1 OR failed_at >= ?1",

@@ -93,7 +93,7 @@ class Page:
             for place in range(len(table.columns))
         ]
         titled = [replace(column, label=column.title(context.now)) for column in table.columns]
-        widths = {place: max(needed[place], len(column.label)) for place, column in enumerate(titled)}
+        widths = _all_widths(titled, needed)
         if not self.piped:
             widths = _fitting_widths(titled, needed, widths, self._console.width)
         for place, width in widths.items():
@@ -116,6 +116,11 @@ class Page:
         with self._console.capture() as captured:
             self._console.print(text, soft_wrap=not wrap)
         self._console.file.writelines(captured.get().splitlines(keepends=True))
+
+
+def _all_widths(columns: Sequence[Column], needed: Sequence[int]) -> dict[int, int]:
+    """Return the width that each column needs to show everything, by column index."""
+    return {place: max(needed[place], len(column.label)) for place, column in enumerate(columns)}
 
 
 def _fitting_widths(
