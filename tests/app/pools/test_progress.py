@@ -217,6 +217,36 @@ def test_what_a_task_logs_while_the_store_is_locked_is_written_later(
     assert [line[9:] for line in log.splitlines()] == ["INFO line 1", "INFO line 2"]
 
 
+def test_a_slow_write_does_not_put_an_older_report_over_a_newer_one(app, caplog, monkeypatch):
+    write, has_begun, may_write = progress_and_log_buffer._write, threading.Event(), threading.Event()
+
+    def hold_up_the_first(engine, taken):
+        if not has_begun.is_set():
+            has_begun.set()
+            assert may_write.wait(60)
+        write(engine, taken)
+
+    @app.task
+    def load(ctx: Context) -> None:
+        logging.getLogger("shop").info("line 1")
+        ctx.progress(1)
+        slow = threading.Thread(target=write_journals, args=(app.engine,))
+        slow.start()
+        assert has_begun.wait(60)
+        logging.getLogger("shop").info("line 2")
+        ctx.progress(2)
+        write_journals(app.engine)
+        may_write.set()
+        slow.join()
+
+    monkeypatch.setattr(progress_and_log_buffer, "_write", hold_up_the_first)
+    with caplog.at_level(logging.INFO), app.workers(1):
+        load.spawn().result(timeout=60)
+    progress, log = said(app)
+    assert progress["done"] == 2
+    assert [line[9:] for line in log.splitlines()] == ["INFO line 1", "INFO line 2"]
+
+
 def test_what_a_task_reports_while_its_journal_is_being_written_is_not_lost(app, caplog, monkeypatch):
     find, writers = progress_and_log_buffer._journal, []
 

@@ -55,7 +55,7 @@ _wrappers: Final[dict[str, object]] = {}
 class Journal:
     """The progress and log lines of a run since the last write."""
 
-    __slots__ = ("activity", "claim", "lines", "progress")
+    __slots__ = ("activity", "claim", "holds_up_next", "lines", "progress")
 
     def __init__(self, claim: Claim, activity: str | None = None) -> None:
         self.claim = claim
@@ -64,6 +64,8 @@ class Journal:
         """The latest progress report as JSON, or None if there is no new one."""
         self.activity = activity
         """The run's slow steps as JSON; empty if no step is slow any more, and None if nothing has changed."""
+        self.holds_up_next = False
+        """Whether another thread has left the run's next journal to the thread that is writing this one."""
 
 
 _journals: Final[dict[int, Journal]] = {}
@@ -155,6 +157,8 @@ def write_journals(engine: DurableEngine) -> None:
     finally:
         with _lock:
             del _being_written[id(taken)]
+    if any(journal.holds_up_next for journal in taken):
+        write_journals(engine)
 
 
 def _formatted(record: logging.LogRecord) -> str:
@@ -214,11 +218,16 @@ def _write(engine: DurableEngine, taken: list[Journal]) -> None:
 
 
 def _take(engine: DurableEngine) -> list[Journal]:
-    return [
-        _journals.pop(key)
-        for key, journal in list(_journals.items())
-        if journal.claim.database is engine.database
-    ]
+    """Take the journals of a store, but none that could overtake an earlier one of its run."""
+    earlier = {id(journal.claim): journal for journals in _being_written.values() for journal in journals}
+    taken = []
+    for key, journal in list(_journals.items()):
+        if key in earlier:
+            earlier[key].holds_up_next = True
+        elif journal.claim.database is engine.database:
+            journal.holds_up_next = False
+            taken.append(_journals.pop(key))
+    return taken
 
 
 def _put_back(journal: Journal) -> None:
