@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from dura.base.reserved_names import FAILURE_KEY, GROUP_KEY
+from dura.base.reserved_names import FAILURE_KEY, GROUP_KEY, RATE_STEP
 from dura.base.states import OutcomeKind, State
 from dura.errors import UNREADABLE, StepFailed, Unfit, raised_by_dura
 from dura.records.constants import NOT_STEPS
@@ -269,6 +269,25 @@ class History:
     def reached_waits(self) -> list[str]:
         """Return the waiting calls that the last suspended run has reached."""
         return [step for step, is_unreached in self.waits.items() if not is_unreached]
+
+    def open_waits(self) -> set[str]:
+        """Return the calls that the function is waiting for. The task's own rate limit is no such call."""
+        return self.waits.keys() - {RATE_STEP}
+
+    @property
+    def stopped_at(self) -> Owed:
+        """Where the function was when its last run ended, or an empty record if that is unknown."""
+        return self.owed or Owed()
+
+    def was_open(self, name: str) -> bool:
+        """Whether an earlier run has made this call and not finished it."""
+        # `in_progress` is not used: it lists only slow steps, so the result would depend on timing. Nor are the
+        # calls from before a requeue, since the function may have taken another path.
+        return name in self.waits or name in self.attempts or name in self.stopped_at.open
+
+    def attempts_of(self, step: str) -> Attempts:
+        """Return a step's attempt counters. `step` is the step's original name, before any rename."""
+        return self.attempts.get(step) or Attempts()
 
 
 class Ending(NamedTuple):

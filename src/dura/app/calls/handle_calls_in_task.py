@@ -241,7 +241,7 @@ async def aresult(run: Execution, handle: Reference, seconds: float | None) -> A
 
 def awaited(run: Execution, handle: Reference) -> tuple[str, WaitTarget]:
     """Return the step name and the target with which `run` waits for this task to end."""
-    return run.replay.waiting_again(result_step(handle._step)), end_of_task(handle.task_id)
+    return run.replay.names.waiting_again(result_step(handle._step)), end_of_task(handle.task_id)
 
 
 def read_in(
@@ -261,7 +261,7 @@ def read_in(
     if stored is SKIPPED:
         return placeholder_for(run, name)
     if stored.value is None:
-        run.replay.note_timeout(name)
+        run.replay.names.note_timeout(name)
     missing = partial(missing_parts, run, f"task {handle._definition.name}")
     try:
         value = read_value(

@@ -71,7 +71,7 @@ def write_once(
     if len(target) > _MAX_TARGET_CHARS:
         target = f"{target[:_MAX_TARGET_CHARS]} {run.key_of(target)}"
     # The outcome's name looks like a call, as in `emit('paid')`, so that it does not collide with a step.
-    step, live = run.replay.numbered(f"{kind}({target!r})"), None
+    step, live = run.replay.names.numbered(f"{kind}({target!r})"), None
     found = run.replay.write(step)
     is_void = step in run.replay.history.failure_path and run.replay.phase is WORKING
     if found is RUN or is_void:
@@ -116,7 +116,7 @@ def answer_patch(run: Execution, name: str) -> bool:
         answer = replay.is_past_history(tuple if run.stopped else run.retrying_steps)
         # If an earlier run registered an undo step that this replay has not reached, that run got past
         # this point. It did so with the old code, so the answer is False.
-        answer = replay.note_answer(step, answer and not (run.collects_undos and replay.unregistered()))
+        answer = replay.note_answer(step, answer and not (run.collects_undos and replay.undos.unregistered()))
         if not run.stopped:
             _keep_answer(run, step, answer)
     return answer

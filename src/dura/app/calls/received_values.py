@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache, partial
+from itertools import dropwhile
 from typing import Any, Final, NoReturn
 
 from dura.app.calls.send_message import Misfit
@@ -29,6 +30,7 @@ from dura.base.argument_checks import check_name, check_optional_name
 from dura.base.ids import new_id
 from dura.base.log import logger_of
 from dura.base.reserved_names import ANSWER, WaitKind, WaitTarget
+from dura.base.states import OutcomeKind
 from dura.base.text.display import printable
 from dura.errors import Unfit
 from dura.records.discrepancy_kinds import DiscrepancyKind
@@ -111,7 +113,7 @@ def read_answer(run: Execution, asking: Wait, kind: Any, payload: Any, classes: 
     has_changed = "content" in payload and payload["content"] != checksum_of_content(asking.question)
     if asked is not None and not is_same_question(asked, asking.question):
         has_changed |= "content" not in payload or payload["form"] != checksum(form_of(kind))
-    if has_changed and run.replay.ending is None and not run.replay.has_step_after(asking.step):
+    if has_changed and run.replay.ending is None and not _has_step_after(run, asking.step):
         noted = asked_again(asking.question, "the question has changed since it was shown", "dropped")
         ask_again(run, replace(asking, question=noted), has_changed=True)
         raise run.pause()
@@ -122,7 +124,7 @@ def read_answer(run: Execution, asking: Wait, kind: Any, payload: Any, classes: 
         has_same_form = payload.get("form") == checksum(form_of(kind)) or (
             asked is not None and is_same_question(asked, asking.question)
         )
-        if run.collects_undos or not has_same_form or (not is_new and run.replay.has_gone_past(asking.step)):
+        if run.collects_undos or not has_same_form or (not is_new and _has_gone_past(run, asking.step)):
             raise
         why = error.about("it")
         ask_again(run, replace(asking, question=asked_again(asking.question, why)))
@@ -150,6 +152,18 @@ def read_payload(codec: Codec, payload: Any, classes: Any) -> Any:
         with suppress(Exception):  # `codec.schema()` fails for some types.
             return load_named(codec, fit_answer(codec.schema(), payload), classes)
         raise
+
+
+def _has_step_after(run: Execution, name: str) -> bool:
+    """Whether an earlier run has finished a step, a spawn or a send after the outcome of `name` was stored."""
+    history = run.replay.history
+    return not history.steps.keys().isdisjoint(dropwhile(name.__ne__, history.outcomes))
+
+
+def _has_gone_past(run: Execution, name: str) -> bool:
+    """Whether an earlier run has stored an outcome after the answer `name`. Other answers do not count."""
+    outcomes = run.replay.history.outcomes
+    return any(outcomes[step].kind != OutcomeKind.ANSWER for step in dropwhile(name.__ne__, outcomes))
 
 
 def read_message(run: Execution, step: str, codec: Codec, payload: Any, classes: Any) -> Any:

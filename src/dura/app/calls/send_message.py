@@ -102,12 +102,14 @@ def name_and_key(
     """
     replay, history, scope = run.replay, run.replay.history, scope_in_context()
     if new.key is not None or run.stopped:
-        name = replay.numbered(f"send {new.key!r} to {receiver}")
+        name = replay.names.numbered(f"send {new.key!r} to {receiver}")
         run.sends[scope + name] = None
         return name, partial(run.key_of, name)
     call = _call(f"{scope}send to {receiver}", new, sending)
     # A send from before format 19 has no record, so only its position identifies it.
-    while (name := replay.numbered(f"send to {receiver}")) in history.failure_path and not call.in_handler:
+    while (
+        name := replay.names.numbered(f"send to {receiver}")
+    ) in history.failure_path and not call.in_handler:
         pass
     if name in history.outcomes and not run.spawns.has_record(name):
         return name, partial(run.key_of, name)

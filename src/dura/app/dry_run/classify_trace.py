@@ -26,7 +26,7 @@ from dura.base.reserved_names import WaitKind
 from dura.base.states import OutcomeKind
 from dura.errors import EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed
 from dura.records.dry_run import FindingKind, Judgement
-from dura.records.step_outcomes import FAILURES
+from dura.records.step_outcomes import FAILURES, write_in
 
 _CERTAIN_ENDS: Final = (FindingKind.UNFIT, FindingKind.UNFIT_MESSAGE, FindingKind.ASKED_AGAIN)
 """The kinds of finding at which a worker would end the run too."""
@@ -85,7 +85,7 @@ class Judge:
     def observations(self) -> list[Observation]:
         """Return what would happen to the traced task under the new code."""
         end = self._trace.end
-        dropped = [patch_name(step) for step in self._replay.dropped_patches()]
+        dropped = self._dropped_patches()
         needed = next((name for name in dropped if name not in self._allowed), None)
         found = [seen._replace(patch=needed) for seen in self._with_held(self._of_calls())]
         # If the function ended before the task's position, its patch checks may just not have been reached.
@@ -219,6 +219,15 @@ class Judge:
             seen = seen._replace(case="expected" if failed_step is None else "stored failure")
         return seen._replace(judgement=Judgement.SAFE)
 
+    def _dropped_patches(self) -> list[str]:
+        """Return the names of the patches that once returned False, and that the new code has not asked for."""
+        history = self._replay.history
+        return [
+            patch_name(step)
+            for step, found in history.writes.items()
+            if step in history.patches and step not in self._replay.delivered and not write_in(found)[0]
+        ]
+
     def _is_behind(self) -> bool:
         """Whether the replay ended before it reached the task's current position in its history.
 
@@ -307,7 +316,7 @@ class Judge:
         ]
         for call in (each for each in self._new if each.name not in owed):
             # An `on_exit` step that has already run is no longer in `owed`, so it is recognized separately.
-            if former := [step for step in finished if step in owed or replay.is_exit(call.name)]:
+            if former := [step for step in finished if step in owed or replay.undos.is_exit(call.name)]:
                 finished.remove(former[0])
                 yield Observation(
                     FindingKind.RENAMED,

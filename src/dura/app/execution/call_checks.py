@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 
 from dura.app.definitions.step_options import StepCall, Undo
 from dura.app.execution.execution import Execution
+from dura.app.replay import undo_search
 from dura.app.replay.failure_policy import Exit, Exits
 from dura.app.replay.placeholders import GUESSES, Missing, Placeholder
 from dura.app.replay.replay import ENDED, SKIPPED, UNDOING, WORKING, Stop
@@ -41,7 +42,7 @@ def allow_call(run: Execution, name: str, what: str, arguments: object = None) -
         raise Stop
     if run.database.in_transaction() and not (what == "write" or (what == "task" and run.block())):
         refuse_in_transaction(run, name, what)
-    if run.exits is not None and run.loop is None and not run.replay.is_exit(name):
+    if run.exits is not None and run.loop is None and not run.replay.undos.is_exit(name):
         for block in run.exits.due(get_ident().__eq__):
             block.call()
     if run.claim.deadline_at and phase is WORKING:
@@ -85,7 +86,7 @@ def begin_call(
         raise run.leave_to_others(run.refusal)
     step = arguments if type(arguments) is StepCall else None
     if step is not None and (step.is_exit or run.replay.phase is UNDOING):
-        step.role = StepRole.EXIT if run.replay.is_exit(name) else StepRole.UNDO
+        step.role = StepRole.EXIT if run.replay.undos.is_exit(name) else StepRole.UNDO
     elif step is not None and sys.exception() is not None:
         step.role = StepRole.HANDLER
     if run.new_steps is not None and name not in run.replay.history.outcomes:
@@ -109,8 +110,8 @@ def register_undo(run: Execution, undo: Undo, *, is_exit: bool = False) -> None:
         if not (run.stopped_by.is_late and run.stopped_by.hung) or run.claim.ended:
             raise
         run.replay.begin(undo.step, again=True)
-    run.at_end.add(run.replay.forget_undo_calls)
-    run.replay.register(undo, is_exit=is_exit)
+    run.at_end.add(run.replay.undos.forget_calls)
+    undo_search.register(run.replay, undo, is_exit=is_exit)
 
 
 def enter_block(run: Execution, undo: Undo, call: Callable[[], Any]) -> tuple[Exits, Exit]:
@@ -139,13 +140,13 @@ def returns_cancelled(run: Execution) -> bool:
     return (
         ending is not None
         and failure_reasons.holds(ending.reason, failure_reasons.UNSEEN)
-        and run.replay.has_reached_all()
+        and undo_search.has_reached_all(run.replay)
     )
 
 
 def skip_call(run: Execution, name: str) -> Stored:
     """Return `SKIPPED` for a call that this replay must not make, or raise `Stop` to end the replay."""
-    if not run.replay.skip(name):
+    if not undo_search.skip(run.replay, name):
         raise Stop
     return SKIPPED
 
@@ -207,7 +208,8 @@ def stop_at_need(run: Execution, name: str) -> NoReturn:
 
     In the task's function, this raises `Stop` to end the replay. In an undo step, it raises `GiveUp`.
     """
-    run.replay.note_need(name)
+    if run.replay.skipping is not None:
+        run.replay.skipping.note_need(name)
     if run.policy is not None:
         run.policy.note_need(name)
     if run.replay.ending is None or run.collects_undos:

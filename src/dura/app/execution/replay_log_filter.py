@@ -25,7 +25,6 @@ from dura.app.replay.failure_policy import decisive, is_stored_as
 from dura.base.reserved_names import RATE_STEP
 from dura.base.states import Handling
 from dura.errors import EngineError
-from dura.records.step_outcomes import Owed
 from dura.store.waits.streams import BETWEEN_STEPS
 from dura.workers.background.progress_and_log_buffer import StoredLog, withhold_with
 from dura.workers.exception_text import chain_of
@@ -49,7 +48,7 @@ class ReplayLog:
         history, self._replay, self._parts = run.replay.history, run.replay, run.parts
         self._places = {step: place for place, step in enumerate(history.outcomes)}
         waits = [step for step, is_unreached in history.waits.items() if not is_unreached]
-        owed = history.owed or Owed()
+        owed = history.stopped_at
         if run.replay.ending is not None:
             # The task's waits were deleted when it failed or was cancelled. The stored record of its undo
             # steps (`owed`) still names calls that it was waiting for.

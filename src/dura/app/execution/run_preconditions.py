@@ -241,7 +241,7 @@ class Preconditions:
         deadline = run.claim.deadline_at
         if (asking := run.read(partial(undo_question.find, task_id=run.task_id))) is None:
             return
-        del run.replay.history.waits[UNDO_QUESTION]
+        run.replay.forget_wait(UNDO_QUESTION)
         if run.collects_undos or (deadline and run.guarded(run.database.now) >= deadline):
             run.change(undo_question.withdraw)
         else:
@@ -420,7 +420,7 @@ class Preconditions:
         A supervisor ends that function in the end. Without one it may never end, so the task then fails.
         """
         run = self._run
-        if not run.replay.attempts(BETWEEN_STEPS).abandoned:
+        if not run.replay.history.attempts_of(BETWEEN_STEPS).abandoned:
             return
         until = held_back_until(run, None)
         if until is None and (executing := abandoned_steps(run)):

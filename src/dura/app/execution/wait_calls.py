@@ -12,6 +12,7 @@ from typing import Final
 from dura.app.execution.execution import Execution, ends_run
 from dura.app.execution.failures.to_settlement import record_unreached
 from dura.app.execution.spawn_calls import recorded
+from dura.app.replay import undo_search
 from dura.app.replay.replay import SKIP, Stop
 from dura.base.clock import FOREVER, seconds_between, system_clock
 from dura.base.reserved_names import RATE_STEP, WaitKind
@@ -113,7 +114,7 @@ def completed_result(run: Execution, wait: Wait) -> Stored | None:
             lambda connection: waits.completed(connection, wait.task_id, wait.kind, wait.subject)
         )
     ) is not None:
-        skipping.is_ahead = True
+        skipping.note_ahead()
     return found
 
 
@@ -151,7 +152,7 @@ def admit_task(run: Execution, demand: Demand) -> None:
         Stop: No slot is free, so the run is parked until its reserved time.
     """
     replay = run.replay
-    replay.pass_rate()
+    replay.forget_wait(RATE_STEP)
     if not (replay.history.outcomes or replay.history.waits or _is_free(run, RATE_STEP)):
         turn = _take(run, demand, partial(rate_limits.start_or_park, demand=demand))
         if turn.position is None:
@@ -212,8 +213,8 @@ def _look(
         if found.parked:
             if run.definition.takes_context and run.replay.ending is None:
                 # A cancellation or a deadline needs to know that the stored undo steps are complete.
-                step_attempts.record_owed(tx, run.task_id, run.replay.owed())
-            task_history.record_unreached_waits(tx, run.task_id, run.replay.unreached_waits())
+                step_attempts.record_owed(tx, run.task_id, undo_search.owed(run.replay))
+            task_history.record_unreached_waits(tx, run.task_id, _unreached_waits(run))
         is_held_up = found.parked or not found.outcomes
         if may_be_finishing and is_held_up and cancel.cancel_if_finishing(tx, run.task_id):
             return found if found.parked else None
@@ -229,6 +230,15 @@ def _look(
     polls = {each.step for each in wanted if each.step in doubted or each.kind in waits.PRECEDES_CALL}
     run.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
     return found
+
+
+def _unreached_waits(run: Execution) -> dict[str, bool]:
+    """Return `{wait's name: is it unreached}` for the stored waits whose "unreached" flag must be updated.
+
+    A wait is unreached if the function has not called it in this run, for example after a deploy.
+    """
+    replay = run.replay
+    return {step: not was for step, was in replay.history.waits.items() if was == (step in replay.asked)}
 
 
 def _stay_or_park(run: Execution, wanted: Sequence[Wait]) -> Look:

@@ -298,9 +298,9 @@ class Exits:
             yield from self._finish(block)
 
     def _is_final(self, error: BaseException) -> bool:
-        if self._replay.may_doubt():
+        if self._replay.undos.may_doubt(self._replay.finished):
             return False  # The task may ask about a step, and then resume inside the block.
-        asks = self._asks and self._replay.takes_back_steps()
+        asks = self._asks and self._replay.undos.takes_back_steps()
         return is_for_good(error, self._give_up_on) and (not asks or is_on_purpose(error, self._give_up_on))
 
     def _finish(self, block: Exit) -> Iterator[Exit]:
@@ -308,7 +308,7 @@ class Exits:
             return  # Concurrent code has already finished this block.
         self._blocks.remove(block)
         if (calls := self._may_call(block)) or block.has_run:
-            self._replay.release(block.step)
+            self._replay.undos.release(block.step)
         elif self.note_left is not None:
             self.note_left(block.step)
         if calls:

@@ -9,53 +9,30 @@ An execution either does the task's work or undoes a failed or cancelled task:
 
     working ──▶ ended            collecting_undos ──▶ undoing ──▶ ended
 
-To undo a task, dura first replays its function to "collect" the undo steps that it registers. That replay
-must have no new effects. If a deploy has inserted a step before an undo step that has to run, the inserted
-step is skipped, and the function gets a placeholder as its result. If the function uses the placeholder, it
-stops there.
+To undo a task, dura first replays its function to "collect" the undo steps that it registers (`undo_search`).
 """
 
-import sys
-from collections.abc import Callable, Container, Iterable, KeysView, Mapping, Sequence, ValuesView
+from collections.abc import Callable, Iterable, KeysView, Mapping, Sequence, Set
 from enum import Enum, auto
-from itertools import dropwhile
 from typing import Final
 lazy from ast import literal_eval
 
-from dura.app.definitions.step_options import StepCall, Undo, called_twice
+from dura.app.definitions.step_options import Undo, called_twice
 from dura.app.replay.except_blocks import ExceptBlocks
-from dura.app.replay.placeholders import Placeholder
-from dura.app.replay.requeued_calls import _MAX_OPEN_CALLS, RequeuedCalls
-from dura.app.replay.undo_registrations import UndoRegistrations
-from dura.base.reserved_names import RATE_STEP, next_result_step
+from dura.app.replay.registered_undos import RAISING, RegisteredUndos
+from dura.app.replay.requeued_calls import RequeuedCalls
+from dura.app.replay.skipped_calls import Skipping
+from dura.app.replay.step_names import StepNames
+from dura.base.reserved_names import RATE_STEP
 from dura.base.runtime.lazy_attribute import on_first_use
 from dura.base.states import OutcomeKind
-from dura.errors import Unfit
-from dura.records.constants import NOT_STEPS
-from dura.records.step_outcomes import (
-    CANCELLED,
-    FAILED_CALLS,
-    Attempts,
-    Ending,
-    History,
-    Owed,
-    Stored,
-    UndoChanges,
-    UndoKind,
-    write_in,
-)
-
-_RAISING: Final = (*FAILED_CALLS, OutcomeKind.TIMEOUT)
+from dura.records.step_outcomes import Attempts, Ending, History, Stored, write_in
 
 _PATCH: Final = "patched("
 """Prefix of the name under which the answer of a `ctx.patched` call is stored.
 
 The name looks like a function call, so that it does not collide with a step's name.
 """
-
-
-_MAX_SKIPPED_CALLS: Final = 100
-"""Maximum number of calls that may be skipped in a row. Beyond that, the function may be in an endless loop."""
 
 
 SKIPPED: Final = Stored(None, kind="skipped")
@@ -94,34 +71,23 @@ class Decision(Enum):
     SKIP = auto()
 
 
+class _Progress(Enum):
+    """What a run has finished since its function last got an outcome of an earlier run. See `is_past_history`."""
+
+    NOTHING = auto()
+    BEGUN_CALL = auto()
+    """Only calls that an earlier run had begun."""
+    NEW_CALL = auto()
+
+
 WORKING, COLLECTING_UNDOS, UNDOING, ENDED = Phase
+_NOTHING, _BEGUN_CALL, _NEW_CALL = _Progress
 RUN, SKIP = Decision
 
 
 def patch_name(step: str) -> str:
     """Return the argument of the `ctx.patched` call that is stored under the name `step`."""
     return str(literal_eval(step[len(_PATCH) : -1]))
-
-
-def _do_nothing() -> None:
-    """Take the place of an undo step's function after `Replay.forget_undo_calls` has dropped it."""
-
-
-class Skipping:
-    """Tracks the calls that were skipped while a function was replayed to find its undo steps."""
-
-    def __init__(self) -> None:
-        self.needs: str | None = None
-        """The first skipped call whose result the function needed in order to continue."""
-        self.is_unsure = False
-        """Whether the replay has dropped an undo step that followed a skipped call, but that may be needed."""
-        self.inserted: list[str] = []
-        """The skipped calls that a deploy has presumably inserted, as earlier runs got further without them."""
-        self.in_a_row: list[str] = []
-        """The calls that were skipped since the function last received a stored outcome."""
-        self.is_past_the_end = False
-        self.is_ahead = False
-        """Whether the function has got the result of a task that no earlier run had received."""
 
 
 class Replay:
@@ -134,37 +100,20 @@ class Replay:
     """
 
     __slots__ = (
-        "__dict__", "_asked", "_calls", "_delivered", "_finished", "_handlers", "_has_finished",
-        "_has_new_outcome", "_replayed", "_requeued", "_seen_at", "ending", "has_late_result", "has_returned",
-        "history", "phase", "registrations", "skipping", "task_id", "waived",
+        "__dict__", "_asked", "_calls", "_delivered", "_finished", "_handlers", "_progress", "_replayed",
+        "_requeued", "_seen_at", "ending", "has_late_result", "has_returned", "history", "phase", "skipping",
+        "task_id", "undos",
     )  # fmt: skip
 
+    names: StepNames = on_first_use(StepNames)
+    task_waits: dict[str, tuple[str, str]] = on_first_use(dict)
+    """The event of each wait for other tasks that an ordinary function has made, by the wait's name."""
     _unchecked: set[str] = on_first_use(set)
     """The calls that changed code may not be allowed to make, so that no later run may take them for begun."""
     _answers: dict[str, bool] = on_first_use(dict)
     """The answers that this run has given to `ctx.patched` calls, by the names that they are stored under."""
     _withdrawn: set[str] = on_first_use(set)
     """Steps whose stored outcomes must no longer be returned to the function."""
-    _undos: dict[str, Undo] = on_first_use(dict)
-    """The registered undo steps by name, in the order of their registration."""
-    _exits: set[str] = on_first_use(set)
-    """Names of the `ctx.on_exit` steps. Each counts as an undo step until the function leaves its block."""
-    _spawned_at: dict[str, int] = on_first_use(dict)
-    """For each spawn that got its record only later, the number of calls that the function had made before it."""
-    irreversible: dict[str, StepCall] = on_first_use(dict)
-    """The steps that were called with `irreversible=True`, by the names that they are stored under."""
-    task_waits: dict[str, tuple[str, str]] = on_first_use(dict)
-    """The event of each wait for other tasks that an ordinary function has made, by the wait's name."""
-    once: set[str] = on_first_use(set)
-    """The steps with `once=True` that this execution has begun."""
-    _counts: dict[str, int] = on_first_use(dict)
-    """How often each name has been used, so that a repeated call gets a new name such as `name #2`."""
-    _missed_waits: dict[str, int] = on_first_use(dict)
-    """How many waits for each event have ended without it, by the name of the first wait."""
-    _key_names: dict[str, str] = on_first_use(dict)
-    """Maps each step's current name to the name from which its idempotency key was made."""
-    _renamed: dict[str, str] = on_first_use(dict)
-    """Maps each former name to the first step that has given it with `was=`."""
 
     def __init__(self, task_id: str, history: History, ending: Ending | None = None) -> None:
         self.task_id, self.history, self.ending = task_id, history, ending
@@ -172,41 +121,51 @@ class Replay:
         self.skipping = None if ending is None else Skipping()
         self.has_returned = False
         """Whether the task's function has returned. For a sync function, this is only set while undoing."""
+        self.has_late_result = False
+        """Whether a call has finished after the execution had ended, so that the function could not act on it."""
+        self.undos = RegisteredUndos(history)
         self._asked: set[str] = set()
-        """Names of the calls that the function has made in this execution."""
         self._calls: list[str] = []
-        """Names of the function's calls and writes, in the order in which it made them."""
         self._seen_at: dict[str, int] = {}
-        """Maps each call to the number of calls that the function had made when it received that call's outcome.
-
-        Until the function receives the outcome, the entry may hold the number at the time it was stored.
-        """
         self._delivered: dict[str, None] = {}
-        """Names of the calls whose outcomes the function has received, in that order."""
         self._finished: dict[str, str | None] = {}
-        """The kind of each outcome that this run has stored, in order. Values are not kept, as they can be large."""
         self._replayed: str | None = None
         """Name of the last call for which the function received an outcome of an earlier run."""
-        self._has_finished = False
-        """Whether this run has stored an outcome since the function last got a result of an earlier run.
-
-        That is a sign that the replay has caught up (see `is_past_history`).
-        """
-        self._has_new_outcome = False
-        """Whether this run has finished a new call since the function last got a result of an earlier run.
-
-        A call is new if no earlier run had begun it.
-        """
+        self._progress = _NOTHING
         self._requeued = (
             None if history.requeued_from is None else RequeuedCalls(history, history.requeued_from)
         )
         self._handlers: ExceptBlocks | None = None
-        self.registrations: UndoRegistrations | None = None
-        """What the store has yet to learn about the undo steps. It is None until the function registers one."""
-        self.has_late_result = False
-        """Whether a call has finished after the execution had ended, so that the function could not act on it."""
-        self.waived: Sequence[str] = ()
-        """The undo steps that do not run, because an irreversible step has finished after them."""
+
+    # --- what the function has done -----------------------------------------------------------------------------------
+
+    @property
+    def asked(self) -> Set[str]:
+        """The names of the calls that the function has made in this execution."""
+        return self._asked
+
+    @property
+    def calls(self) -> Sequence[str]:
+        """The names of the function's calls and writes so far, in order."""
+        return self._calls
+
+    @property
+    def finished(self) -> Mapping[str, str | None]:
+        """The kind of each outcome that this run has stored, in order. Values are not kept, as they can be large."""
+        return self._finished
+
+    @property
+    def delivered(self) -> KeysView[str]:
+        """The names of the calls whose outcomes the function has received, in that order."""
+        return self._delivered.keys()
+
+    @property
+    def seen_at(self) -> Mapping[str, int]:
+        """For each call, the number of calls that the function had made when it received that call's outcome.
+
+        Until the function receives the outcome, the entry may hold the number at the time it was stored.
+        """
+        return self._seen_at
 
     # --- the phase ----------------------------------------------------------------------------------------------------
 
@@ -224,9 +183,10 @@ class Replay:
 
     def collect_again(self) -> None:
         """Reset the state, so that the function can be replayed once more to find its undo steps."""
-        for calls in (self._asked, self._delivered, self._undos, self._exits, self._counts, self._withdrawn):
+        for calls in (self._asked, self._delivered, self._withdrawn):
             calls.clear()
-        self._missed_waits.clear()
+        self.undos.clear()
+        self.names.count_again()
         self.skipping, self._replayed = Skipping(), None
         if self._requeued is not None:
             self._requeued.move_on()
@@ -236,11 +196,11 @@ class Replay:
         if self.phase is ENDED:
             raise Stop
         self.phase = UNDOING
-        self._asked.difference_update(self._undos)
+        self._asked.difference_update(self.undos.registered)
         self._withdrawn.clear()
-        return list(reversed(self._undos.values()))
+        return list(self.undos.registered.values())[::-1]
 
-    # --- names --------------------------------------------------------------------------------------------------------
+    # --- calls --------------------------------------------------------------------------------------------------------
 
     def allows(self, name: str) -> bool:
         """Whether the function may make the call `name` now.
@@ -248,7 +208,7 @@ class Replay:
         No call is allowed after the execution has ended. While undo steps run, only they are allowed. Any
         other call would come from a thread that the function left running.
         """
-        return self.phase is not ENDED and (self.phase is not UNDOING or name in self._undos)
+        return self.phase is not ENDED and (self.phase is not UNDOING or name in self.undos.registered)
 
     def begin(self, name: str, what: str = "step", was: str | None = None, *, again: bool = False) -> str:
         """Record that the function makes a call, and return the name under which its outcome is stored.
@@ -281,10 +241,6 @@ class Replay:
         """Record whether a call that may be new in the task's past has passed the check of changed code."""
         (self._unchecked.discard if is_passed else self._unchecked.add)(name)
 
-    def has_asked(self, name: str) -> bool:
-        """Whether the function has made the call `name` in this execution."""
-        return name in self._asked
-
     def has_reached(self, name: str) -> bool:
         """Whether the function has reached the stored call `name`, possibly under a new name.
 
@@ -292,17 +248,7 @@ class Replay:
         """
         if name in self._delivered:
             return True
-        return name not in self._undos if name in self._asked else name in self._key_names.values()
-
-    @property
-    def calls(self) -> Sequence[str]:
-        """The names of the function's calls and writes so far, in order."""
-        return self._calls
-
-    @property
-    def first_names(self) -> ValuesView[str]:
-        """The names from which the steps' idempotency keys were made, in order of first use."""
-        return self._key_names.values()
+        return name not in self.undos.registered if name in self._asked else name in self.names.first_names
 
     def stored_name(self, name: str, was: str | None = None) -> str:
         """Return the name under which earlier runs stored a step that may have been renamed.
@@ -317,58 +263,12 @@ class Replay:
         later = history.later_names.get(was or name)
         return name if later is None or later in self._asked else later
 
-    def first_name(self, name: str, was: str | None) -> str:
-        """Return a step's original name, before any rename. Its idempotency key is made from that name.
-
-        Raises:
-            Unfit: `was` is given, but this execution has already made the step's key from another name.
-                That happens if `ctx.step_key` was called without `was`.
-        """
-        first = self.history.former_names.get(was or name, was or name)
-        if self._key_names.setdefault(name, first) != first and was is not None:
-            raise Unfit(
-                f"step {name!r} was renamed, so its key needs the former name too: "
-                f"ctx.step_key(Step({name!r}, was={was!r}))."
-            )
-        return self._key_names[name]
-
-    def shares_former_name(self, name: str, first_name: str) -> bool:
-        """Whether another step has the key of the step `name`, which was renamed from `first_name`."""
-        is_reused = first_name in self._asked and name not in self._asked
-        return name != first_name and (self._renamed.setdefault(first_name, name) != name or is_reused)
-
-    def numbered(self, name: str) -> str:
-        """Return a unique step name for the next use of `name`: first `name`, then `name #2`, and so on."""
-        count = self._counts[name] = self._counts.get(name, 0) + 1
-        return name if count == 1 else f"{name} #{count}"
-
-    def waiting_again(self, name: str) -> str:
-        """Return the step name for a wait for a task's result: `name`, or a new name if that wait has timed out.
-
-        Under the old name, the new wait would only get the stored timeout again.
-        """
-        while name in self._counts:
-            name = next_result_step(name)
-        return name
-
-    def note_timeout(self, name: str) -> None:
-        """Record that a wait for a task's result has timed out, so that the next wait gets a new name."""
-        self._counts[name] = 1
-
-    def event_step(self, name: str) -> str:
-        """Return the step name for a wait for an event: `name`, or `name #2` if one wait has ended without it."""
-        return f"{name} #{self._missed_waits[name] + 1}" if name in self._missed_waits else name
-
-    def note_missed_event(self, name: str) -> None:
-        """Record that a wait has ended without its event, so that the function may wait for the event again."""
-        self._missed_waits[name] = self._missed_waits.get(name, 0) + 1
-
     # --- outcomes -----------------------------------------------------------------------------------------------------
 
     def call(self, name: str) -> Stored | Decision:
         """Return the stored outcome of the call `name`, or else whether to `RUN` or `SKIP` the call.
 
-        A call is only skipped in a replay that collects undo steps. See `skip`.
+        A call is only skipped in a replay that collects undo steps. See `undo_search.skip`.
         """
         found = self.history.outcomes.get(name)
         if found is not None and found.kind != OutcomeKind.CANCELLED and name not in self._withdrawn:
@@ -392,20 +292,18 @@ class Replay:
         if (found := self.history.writes.get(name)) is not None:
             self._delivered[name] = None
             if self._requeued is None or not self._requeued.has_just_passed():
-                self._has_finished = self._has_new_outcome = False
+                self._progress = _NOTHING
             return found
-        skipping = self.skipping
-        follows_skipped = skipping is not None and bool(
-            skipping.in_a_row or skipping.is_past_the_end or (skipping.is_ahead and sys.exception() is None)
-        )
-        return SKIP if follows_skipped or self.phase is ENDED or self.phase is UNDOING else RUN
+        if self.phase is ENDED or self.phase is UNDOING:
+            return SKIP
+        return SKIP if self.skipping is not None and self.skipping.holds_back_writes() else RUN
 
     def patch(self, name: str) -> tuple[str, bool | None]:
         """Record a `ctx.patched` call, and return its stored name and its earlier answer (None if it has none)."""
         step = f"{_PATCH}{name!r})"
         # Only the first `ctx.patched` call with this name is recorded as a write. A repeated call could be
         # anywhere in the function, so it does not show how far earlier runs got.
-        found = self.write(step) if self.numbered(step) == step else self.history.writes.get(step)
+        found = self.write(step) if self.names.numbered(step) == step else self.history.writes.get(step)
         return step, bool(write_in(found)[0]) if isinstance(found, Stored) else self._answers.get(step)
 
     def note_answer(self, step: str, answer: bool) -> bool:
@@ -415,25 +313,17 @@ class Replay:
         """
         return self._answers.setdefault(step, answer)
 
-    def dropped_patches(self) -> list[str]:
-        """Return the stored names of the `ctx.patched` calls that once returned False and are now missing.
-
-        A call is missing if this run has not made it, for example because a deploy has removed it.
-        """
-        unasked = (each for each in self.history.writes.items() if each[0] not in self._delivered)
-        return [step for step, found in unasked if step in self.history.patches and not write_in(found)[0]]
-
     def is_past_history(self, retrying: Callable[[], Iterable[str]]) -> bool:
         """Whether the replay has caught up, so that no earlier run got further than the function is now.
 
         `retrying` returns the names of the steps that have begun and not finished.
         """
-        history, finished = self.history, self._has_finished
+        history, finished = self.history, self._progress is not _NOTHING
         requeued = self._requeued
         followers = () if requeued is None else requeued.followers()
         if not all(self.has_reached(step) or step in history.unreached for step in followers):
             return False
-        if self._has_new_outcome:
+        if self._progress is _NEW_CALL:
             return True
         # Look for stored outcomes that the function has not reached. There are none if this run has just
         # finished a call that an earlier run began. Concurrent code may still have unfinished calls, which
@@ -449,8 +339,8 @@ class Replay:
                 return False
         # A graceful shutdown may have stopped the last run at a call that this replay has not reached. If
         # that run also registered an undo step that this replay has not, the replay is still behind.
-        stopped_at = () if finished else self._owed_before().open
-        if stopped_at and self._asked.isdisjoint(stopped_at) and self.unregistered():
+        stopped_at = () if finished else self.history.stopped_at.open
+        if stopped_at and self._asked.isdisjoint(stopped_at) and self.undos.unregistered():
             return False
         waits = (step for step in history.reached_waits() if step != RATE_STEP)
         # A requeue leaves some calls without an outcome. Those that come after the outcome replayed last show
@@ -483,16 +373,35 @@ class Replay:
         """
         if outcome is None:
             self._finished.pop(step, None)
-        elif (kind := outcome.kind) is None or kind not in (OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE):
-            self._finished[step] = kind
-            self.has_late_result |= self.phase is ENDED
-            if kind is not None:
-                self._seen_at[step] = len(self._calls)
-            self._has_finished, history = True, self.history
-            is_new = step not in history.waits and step not in history.attempts
-            self._has_new_outcome |= is_new
-            if kind in _RAISING or history.requeued_from is not None:
-                self._note_passing(step, kind, moves_on=is_new)
+            return
+        history, kind = self.history, outcome.kind
+        if kind is not None:
+            if kind in (OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE):
+                return
+            self._seen_at[step] = len(self._calls)
+        self._finished[step] = kind
+        if self.phase is ENDED:
+            self.has_late_result = True
+        is_new = step not in history.waits and step not in history.attempts
+        if is_new:
+            self._progress = _NEW_CALL
+        elif self._progress is _NOTHING:
+            self._progress = _BEGUN_CALL
+        if kind in RAISING or history.requeued_from is not None:
+            self._note_passing(step, kind, moves_on=is_new)
+
+    def note_delivery(self, name: str) -> None:
+        """Record that the function has received the stored outcome of the call `name`."""
+        self._delivered[name], self._seen_at[name] = None, len(self._calls)
+        history = self.history
+        if name in history.outcomes and name not in self._finished:
+            # If this run has finished steps before reaching this old outcome, a deploy has inserted them.
+            # They do not show that the replay has caught up.
+            self._replayed, self._progress = name, _NOTHING
+            if (kind := history.outcomes[name].kind) in RAISING or history.requeued_from is not None:
+                self._note_passing(name, kind, moves_on=True)
+        if self.skipping is not None:
+            self.skipping.note_delivery()
 
     def _note_passing(self, step: str, kind: str | None, *, moves_on: bool) -> None:
         """Tell `ExceptBlocks` if the call `step` has failed, and tell `RequeuedCalls` that the call has ended.
@@ -500,41 +409,32 @@ class Replay:
         `moves_on` says whether this outcome shows that the function has gone on to other work, beyond the
         calls that a requeue made it repeat.
         """
-        if has_failed := kind in _RAISING:
+        if has_failed := kind in RAISING:
             self._handlers = self._handlers or ExceptBlocks()
             self._handlers.latest_failure = step
         if self._requeued is not None:
-            self._requeued.note(
-                step, self._key_names.get(step, step), has_failed=has_failed, moves_on=moves_on
-            )
+            self._requeued.note(step, self.names.key_name(step), has_failed=has_failed, moves_on=moves_on)
 
     def handled_failures(self) -> dict[str, str]:
         """Map each call made in an `except` or `finally` block to the failed call that led to the block."""
         return {} if self._handlers is None else self._handlers.handled.copy()
 
-    @property
-    def finished(self) -> KeysView[str]:
-        """The steps whose outcomes this run has stored."""
-        return self._finished.keys()
-
-    @property
-    def delivered(self) -> KeysView[str]:
-        """The names of the calls whose outcomes the function has received, in that order."""
-        return self._delivered.keys()
-
     def note_spawned_before(self, step: str) -> None:
         """Record that a `spawn` call was matched with a task that an earlier run has spawned."""
         self._delivered[step] = None
         if step in self.history.outcomes:
-            self._replayed, self._has_finished, self._has_new_outcome = step, False, False
-
-    def attempts(self, step: str) -> Attempts:
-        """Return a step's attempt counters. `step` is the step's original name, before any rename."""
-        return self.history.attempts.get(step) or Attempts()
+            self._replayed, self._progress = step, _NOTHING
 
     def record_attempts(self, step: str, attempts: Attempts) -> None:
         """Update the history with a step's attempt counters, after they have been committed."""
         self.history.attempts[step] = attempts
+
+    def forget_wait(self, name: str) -> None:
+        """Forget a stored wait that precedes the task's function, because this run has dealt with it."""
+        if name in self.history.waits:
+            del self.history.waits[name]
+
+    # --- how far the function has come --------------------------------------------------------------------------------
 
     def has_begun(self) -> bool:
         """Whether the task's function has made a call in this or any earlier run.
@@ -543,22 +443,8 @@ class Replay:
         """
         history = self.history
         return bool(
-            self._asked or history.outcomes or history.step_spawns or history.attempts or self.waits()
+            self._asked or history.outcomes or history.step_spawns or history.attempts or history.open_waits()
         )
-
-    def stands_at_call(self) -> bool:
-        """Whether a replay would stop exactly at the function's latest call.
-
-        That is so if it is the only unfinished call, and the function has reached all steps that earlier runs
-        have finished.
-        """
-        return bool(self._calls) and self.owed().open == self._calls[-1:] and not self.unreached()
-
-    def follows_result(self) -> bool:
-        """Whether the function's latest call has finished, and the function has registered no undo step since."""
-        if not self._calls or (call := self._calls[-1]) in self._undos or call in self._exits:
-            return False
-        return call in self._finished or call in self.history.outcomes
 
     def has_got_all_results(self) -> bool:
         """Whether the function has received every step result that this run has stored.
@@ -567,368 +453,26 @@ class Replay:
         """
         return all(step in self._delivered for step, kind in self._finished.copy().items() if kind is None)
 
-    def waits(self) -> set[str]:
-        """The calls that the function was waiting for when this run began."""
-        return self.history.waits.keys() - {RATE_STEP}
-
-    def unhandled_failures(self) -> list[str]:
-        """Return the calls that failed or timed out and after which the function made no further call.
-
-        For example, several calls in one `gather` may fail. The call whose outcome was stored last is never
-        included.
-
-        A call that never began or was cancelled is not a further call. The other coroutines of a `gather`
-        make such calls while the task is failing.
-        """
-        kinds = {step: each.kind for step, each in self.history.outcomes.items()} | self._finished.copy()
-        made = [step for step, kind in kinds.items() if kind not in NOT_STEPS]
-        # Writes such as `emit` take effect at once, so they always count as made. They are never in `_asked`.
-        unmade = self._asked.difference(made)
-        calls = max((count for count, step in enumerate(self._calls, 1) if step not in unmade), default=0)
-        return [
-            step for step in made[:-1] if kinds[step] in _RAISING and self._seen_at.get(step, -1) >= calls
-        ]
-
-    def replayed_after(self, failure: str) -> list[str]:
-        """Return the calls that the function made after the step `failure` failed, and that earlier runs finished.
-
-        This happens when a requeued step fails again. The steps in its `except` block then still have their
-        outcomes from the first failure.
-        """
-        calls = self._calls[self._seen_at.get(failure, len(self._calls)) :]
-        return [step for step in calls if step in self.history.outcomes and step != failure]
-
     def unreached(self) -> list[str]:
         """Return the steps that earlier runs have finished and that this execution has not called."""
-        return sorted(set(self.history.finished_calls(self._undo_steps())) - self._asked)
+        return sorted(set(self.history.finished_calls(self.undos.names())) - self._asked)
 
-    def unreached_waits(self) -> dict[str, bool]:
-        """Return `{wait's name: is it unreached}` for the stored waits whose "unreached" flag must be updated.
+    def open_calls(self) -> set[str]:
+        """Return the calls that the function has begun in this execution, and that have no outcome."""
+        return self._asked.difference(
+            self.history.outcomes, self._finished, self.undos.registered, self._unchecked
+        )
 
-        A wait is unreached if the function has not called it in this run, for example after a deploy.
-        """
-        return {step: not was for step, was in self.history.waits.items() if was == (step in self._asked)}
-
-    def pass_rate(self) -> None:
-        """Forget the task's stored wait for its rate limit, if any, because the run has reached that wait."""
-        if RATE_STEP in self.history.waits:
-            del self.history.waits[RATE_STEP]
-
-    def has_gone_past(self, name: str) -> bool:
-        """Whether an earlier run continued after it got the answer to the question (a wait for input) `name`.
-
-        The evidence is an outcome that was stored later. Answers to other questions do not count.
-        """
-        later = dropwhile(name.__ne__, self.history.outcomes)
-        return any(self.history.outcomes[step].kind != OutcomeKind.ANSWER for step in later)
-
-    def has_step_after(self, name: str) -> bool:
-        """Whether an earlier run has finished a step, a spawn or a send after the outcome of `name` was stored."""
-        return not self.history.steps.keys().isdisjoint(dropwhile(name.__ne__, self.history.outcomes))
+    def last_finished(self) -> str | None:
+        """Return the last call that earlier runs have finished, other than an undo step."""
+        return next(self.history.finished_calls(self.undos.names()), None) if self.history.outcomes else None
 
     def has_used(self, name: str) -> bool:
         """Whether an earlier run continued past the outcome of `name`, and so must have used its value.
 
         The evidence is a later outcome, or a later call at which that run stopped.
         """
-        owed = self._owed_before()
+        owed = self.history.stopped_at
         return name in self.history.outcomes and (
-            self._last() != name or (owed.after == name and bool(owed.open))
+            self.last_finished() != name or (owed.after == name and bool(owed.open))
         )
-
-    def was_open(self, name: str) -> bool:
-        """Whether an earlier run has made this call and not finished it."""
-        # `in_progress` is not used: it lists only slow steps, so the result would depend on timing. Nor are the
-        # calls from before a requeue, since the function may have taken another path.
-        return name in self.history.waits or name in self.history.attempts or name in self._owed_before().open
-
-    # --- undo steps ---------------------------------------------------------------------------------------------------
-
-    def register(self, undo: Undo, *, is_exit: bool = False) -> None:
-        """Register an undo step. `begin` must have been called for its name.
-
-        Raises:
-            Stop: The function has registered all its undo steps and must not continue (see `has_all_undos`).
-        """
-        if is_exit:
-            self._exits.add(undo.step)
-        if self.skipping is None or self._is_owed(undo, self.skipping):
-            self._undos[undo.step] = undo
-            self.registrations = self.registrations or UndoRegistrations(self.history)
-            self.registrations.add(undo.step, UndoKind.ON_EXIT if is_exit else UndoKind.ON_FAILURE)
-        if self.has_all_undos():
-            raise Stop
-
-    def release(self, name: str) -> None:
-        """Remove a `ctx.on_exit` step from the undo steps, because it is being run at the end of its block."""
-        self._undos.pop(name, None)
-        if self.registrations is not None:
-            self.registrations.release(name)
-
-    def unstored_undos(self, finishing: Container[str] = ()) -> UndoChanges | None:
-        """Return the changes to the undo steps that the store lacks, for a write of the outcomes of `finishing`."""
-        if self.registrations is None or not self.registrations.is_behind:
-            return None
-
-        def has_finished(step: str) -> bool:
-            earlier = self.history.outcomes.get(step, CANCELLED)
-            return step in finishing or self._finished.get(step, earlier.kind) != OutcomeKind.CANCELLED
-
-        changes = self.registrations.changes(has_finished)
-        return changes if changes.added or changes.removed else None
-
-    def note_undos_stored(self, changes: UndoChanges) -> None:
-        """Record that what `unstored_undos` has returned is committed."""
-        assert self.registrations is not None
-        self.registrations.note_stored(changes)
-
-    def undo_position(self) -> int:
-        """Return the position of the task's latest undo step in the order of registration, or 0 if it has none."""
-        return self.history.undo_position if self.registrations is None else self.registrations.position
-
-    def note_spawn_place(self, step: str, place: int) -> None:
-        """Record that the function made the spawn `step` after `place` calls, although it got its record later."""
-        self._spawned_at[step] = place
-
-    def forget_undo_calls(self) -> None:
-        """Release the undo steps' functions and arguments at the end of the run.
-
-        Their names are kept, because the thread that enforces the task's deadline may still read them.
-        """
-        if self._undos:
-            self._undos = {
-                name: undo._replace(fn=_do_nothing, args=(), kwargs={})
-                for name, undo in self._undos.copy().items()
-            }
-
-    def waive_before(self, calls: Mapping[str, int | None], *, can_ask: bool) -> str | None:
-        """Drop the undo steps that were registered before an irreversible step, and list them in `waived`.
-
-        `calls` maps each call that has finished an irreversible step to the stored position of the last undo
-        step before it, or to None if that is unknown. The order of this replay decides where it can, since a
-        deploy may have added undo steps. Steps of `ctx.on_exit` are never dropped.
-
-        After a requeue, the function may register undo steps on a path that no longer has the call. Only a person
-        can tell whether they still apply. If the task `can_ask`, they stay, and this returns the name of that call.
-        """
-        places = {name: place for place, name in enumerate(self._calls)} | self._spawned_at
-        rows = self.history.undo_steps
-
-        def place_of(call: str) -> int | None:
-            """Return the index of a call in `_calls`. A spawn inside a step has the index of that step."""
-            # A requeue may have deleted the spawn's record, so only its name tells.
-            around = (name for name in places if call.startswith(f"in {name}: "))
-            return places.get(call if call in places else max(around, key=len, default=call))
-
-        last, last_position = 0, max((each for each in calls.values() if each is not None), default=-1)
-        unplaced = None
-        for call, position in calls.items():
-            is_left_behind = call not in self.history.outcomes or self.is_in_requeued_handler(call)
-            if (place := place_of(call)) is not None:
-                last = max(last, place)
-            elif position is None or not (is_left_behind and can_ask):
-                last = len(self._calls)
-            else:
-                unplaced = call
-                before = (step for step in self._undos if step in rows and rows[step].position <= position)
-                last = max([last, *(places[step] + 1 for step in before)])
-        reached = [step for step in self._undos if places[step] < last and step not in self._exits]
-        self.waived = [*reached, *(step for step in self.lost() if rows[step].position <= last_position)]
-        for step in reached:
-            del self._undos[step]
-            assert self.registrations is not None
-            self.registrations.drop(step)
-        return None if self._exits.issuperset(self._undos) else unplaced
-
-    def waive_unregistered(self) -> None:
-        """Record in `waived` that the undo steps which only earlier runs have registered will not run."""
-        self.waived = [*self.waived, *self.lost()]
-
-    def is_exit(self, name: str) -> bool:
-        """Whether the step `name` was registered with `ctx.on_exit`."""
-        return name in self._exits
-
-    def undone(self) -> tuple[list[str], bool]:
-        """Return the names of the undo steps that have run, and whether all belong to `on_exit`."""
-        return list(self._undos), self._exits.issuperset(self._undos)
-
-    def has_undos(self) -> bool:
-        """Whether the function has registered undo steps."""
-        return bool(self._undos)
-
-    def undo_gets(self, key: str) -> bool:
-        """Whether the idempotency key `key` is an argument of an undo step from `ctx.on_failure`."""
-        undos = (undo for undo in self._undos.values() if undo.step not in self._exits)
-        given = (each for undo in undos for each in (*undo.args, *undo.kwargs.values()))
-        return any(type(each) is str and each == key for each in given)
-
-    def has_exits(self) -> bool:
-        """Whether the function has entered a `ctx.on_exit` block."""
-        return bool(self._exits)
-
-    def takes_back_steps(self) -> bool:
-        """Whether the task may have `ctx.on_failure` steps to run. Steps of `ctx.on_exit` do not count."""
-        return not self._exits.issuperset(self._undos) or bool(self.lost())
-
-    def has_all_undos(self) -> bool:
-        """Whether a replay that collects undo steps must stop now, because the function would hang if it went on.
-
-        That is so if the function hung in an earlier run, and the replay has now registered all the undo
-        steps of that run.
-        """
-        is_collecting = self.phase is COLLECTING_UNDOS
-        return is_collecting and self._owed_before().hung and self.knows_owed() and not self.unregistered()
-
-    def owes_nothing(self) -> bool:
-        """Whether it is certain that the task has no undo steps to run."""
-        return not (self._undos or self.unregistered() or self.missed())
-
-    def unregistered(self) -> list[str]:
-        """Return the undo steps that earlier runs have registered and this run has not."""
-        left = (step for step in self.history.undo_steps if step not in self._undos)
-        return [step for step in left if step not in self._exits and step not in self.waived]
-
-    def lost(self) -> list[str]:
-        """Return those of the `unregistered` steps that belong to `ctx.on_failure`."""
-        rows = self.history.undo_steps
-        return [step for step in self.unregistered() if rows[step].kind == UndoKind.ON_FAILURE]
-
-    def may_doubt(self) -> bool:
-        """Whether the task may have an irreversible or `once` step whose outcome is unknown. The store can tell."""
-        history = self.history
-        names = history.later_names | {
-            step.first_name: name for name, step in self.irreversible.copy().items()
-        }
-
-        def kind_of(first_name: str) -> str | None:
-            step = names.get(first_name, first_name)
-            return self._finished.get(step, history.outcomes.get(step, CANCELLED).kind)
-
-        # The row without a name has the effects of earlier rounds.
-        if any(kind_of(step) for step in (*history.marked, *self.irreversible) if step):
-            return True
-        begun = (step for step, each in history.attempts.copy().items() if each.begun_at)
-        return any(kind_of(step) == OutcomeKind.CANCELLED for step in (*begun, *self.once.copy()))
-
-    def is_in_requeued_handler(self, step: str) -> bool:
-        """Whether `step` was called in the error handler of a call that has since been requeued.
-
-        The result is False if that call has failed again, since the handler then still applies.
-        """
-        place = self.history.requeued_from
-        if place is None or step not in place.handled:
-            return False
-        outcome = self.history.outcomes.get(place.handled[step])
-        return outcome is None or outcome.kind not in _RAISING
-
-    def knows_owed(self) -> bool:
-        """Whether the stored list of undo steps is up to date. After a crash, it may be incomplete."""
-        owed = self.history.owed
-        return owed is not None and owed.after == self._last()
-
-    def knows_owed_ahead(self) -> bool:
-        """Whether the stored list of undo steps is up to date, and was written at a point beyond this replay.
-
-        If so, the list also names the undo steps that this replay has not reached.
-        """
-        return self.knows_owed() and (bool(self._owed_before().open) or self._last() not in self._asked)
-
-    def missed(self) -> str | None:
-        """Return the last step that earlier runs finished, if this replay has not reached it; otherwise None.
-
-        Such a replay may have missed undo steps. The result is also None if the stored list of undo steps is
-        up to date, or if an earlier replay has already failed to reach the step.
-        """
-        last = self._last()
-        return None if last in self._asked or last in self.history.unreached or self.knows_owed() else last
-
-    def is_behind(self) -> bool:
-        """Whether an earlier run may have registered undo steps that this replay has not reached yet."""
-        if self.unregistered() or self.missed() is not None:
-            return True
-        waits = self.waits()
-        return bool(waits) and not self.knows_owed() and self._asked.isdisjoint(waits)
-
-    def has_reached_all(self) -> bool:
-        """Whether a replay that collects undo steps has got as far as the earlier runs did.
-
-        It must have reached their last finished step, and registered all their undo steps.
-        """
-        return self.phase is COLLECTING_UNDOS and self._last() in self._asked and not self.unregistered()
-
-    def owed(self, *, hung: bool = False) -> Owed:
-        """Return the record, for the store, of where the function is.
-
-        `hung` tells the next run to stop replaying the function once it has registered the stored undo steps.
-        """
-        finished = reversed(self._finished.copy().items())
-        latest = (step for step, kind in finished if kind not in NOT_STEPS and step not in self._exits)
-        unfinished = self._asked.difference(
-            self.history.outcomes, self._finished, self._undos, self._unchecked
-        )
-        return Owed(
-            after=None if self.missed() else next(latest, None) or self._last(),
-            open=sorted(unfinished)[:_MAX_OPEN_CALLS],
-            hung=hung,
-        )
-
-    # --- skipping -----------------------------------------------------------------------------------------------------
-
-    def skip(self, name: str) -> bool:
-        """Try to skip a call that has no outcome, in a replay that collects undo steps.
-
-        A call is only skipped if undo steps may follow it. Returns False if the function has to stop at the
-        call.
-        """
-        if (skipping := self.skipping) is None:
-            return False
-        is_past_the_end = skipping.is_past_the_end or self.was_open(name)
-        if not self.is_behind() or (is_past_the_end and not self.unreached()):
-            return False
-        skipping.is_past_the_end = is_past_the_end
-        skipping.in_a_row.append(name)
-        if not is_past_the_end:
-            skipping.inserted.append(name)
-        return len(skipping.in_a_row) <= _MAX_SKIPPED_CALLS
-
-    def note_delivery(self, name: str) -> None:
-        """Record that the function has received the stored outcome of the call `name`."""
-        self._delivered[name], self._seen_at[name] = None, len(self._calls)
-        history = self.history
-        if name in history.outcomes and name not in self._finished:
-            # If this run has finished steps before reaching this old outcome, a deploy has inserted them.
-            # They do not show that the replay has caught up, so reset the flags.
-            self._replayed, self._has_finished, self._has_new_outcome = name, False, False
-            if (kind := history.outcomes[name].kind) in _RAISING or history.requeued_from is not None:
-                self._note_passing(name, kind, moves_on=True)
-        if self.skipping is not None:
-            self.skipping.in_a_row.clear()
-
-    def note_need(self, name: str) -> None:
-        """Record that the function has used the placeholder for the result of the skipped call `name`."""
-        if self.skipping is not None:
-            self.skipping.needs = self.skipping.needs or name
-
-    def _is_owed(self, undo: Undo, skipping: Skipping) -> bool:
-        """Whether an undo step that the replay registers has to run.
-
-        It has to if an earlier run registered it. Otherwise it is dropped if it follows a skipped call or
-        takes the result of one. It may be meant to undo that call, which never happened.
-        """
-        if undo.step in self.history.undo_steps:
-            return True
-        uses_skipped = any(type(each) is Placeholder for each in (*undo.args, *undo.kwargs.values()))
-        if skipping.in_a_row and not (uses_skipped or skipping.is_past_the_end or self.knows_owed()):
-            skipping.is_unsure = True
-            self.note_need(skipping.in_a_row[-1])
-        return not (skipping.in_a_row or uses_skipped)
-
-    def _owed_before(self) -> Owed:
-        return self.history.owed or Owed()
-
-    def _last(self) -> str | None:
-        """Return the last call that earlier runs have finished, other than an undo step."""
-        return next(self.history.finished_calls(self._undo_steps()), None) if self.history.outcomes else None
-
-    def _undo_steps(self) -> set[str]:
-        return {*self._undos, *self._exits, *self.history.undo_steps}

@@ -10,7 +10,7 @@ from dura.records.step_outcomes import (
     History,
 )
 
-_MAX_OPEN_CALLS: Final = 20
+MAX_OPEN_CALLS: Final = 20
 """Maximum number of unfinished calls whose names are stored in `Owed.open`."""
 
 

@@ -299,7 +299,7 @@ class Spawns:
             self._begin(record.step)
             self._replay.note_spawned_before(record.step)
             if call.place is not None:
-                self._replay.note_spawn_place(record.step, call.place)
+                self._replay.undos.note_spawn_place(record.step, call.place)
         return True
 
     def _name(self, series: Series, call: Call, *, fills_gap: bool = False) -> None:
@@ -332,7 +332,7 @@ class Spawns:
                 call.step = step
 
     def _begin(self, step: str) -> None:
-        if self._replay.has_asked(step):
+        if step in self._replay.asked:
             raise InvalidValue(
                 f"the child task {step!r} has the same name as another step of task "
                 f"{self._replay.task_id}. Rename that step, or spawn the child with a different key: "

@@ -4,6 +4,7 @@ import pytest
 
 from dura import InvalidValue
 from dura.app.definitions.step_options import Undo
+from dura.app.replay import undo_search
 from dura.app.replay.completion_order import Order
 from dura.app.replay.replay import ENDED, RUN, SKIP, Replay, Stop
 from dura.records.step_outcomes import CANCELLED, Ending, History, Owed, Stored, UndoKind, UndoRow, of_write
@@ -56,8 +57,8 @@ def test_the_owed_undo_steps_follow_the_latest_recorded_step():
         replay.begin(name)
     replay.record("charge", Stored("1"))
     replay.record("emit('paid')", of_write(True))
-    replay.register(undo("refund"))
-    assert replay.owed() == Owed(after="charge", open=["ship"])
+    undo_search.register(replay, undo("refund"))
+    assert undo_search.owed(replay) == Owed(after="charge", open=["ship"])
 
 
 def test_a_run_that_collects_undo_steps_only_makes_calls_that_an_operator_has_allowed():
@@ -67,28 +68,28 @@ def test_a_run_that_collects_undo_steps_only_makes_calls_that_an_operator_has_al
 
 def test_an_inserted_step_is_skipped_only_on_the_way_to_an_owed_undo_step():
     replay = Replay("t", history("charge", undo_steps=REFUND, owed=Owed("charge")), CANCELLING)
-    assert replay.skip("inserted")
-    replay.begin("charge"), replay.note_delivery("charge"), replay.register(undo("refund"))
-    assert not replay.skip("ship")
+    assert undo_search.skip(replay, "inserted")
+    replay.begin("charge"), replay.note_delivery("charge"), undo_search.register(replay, undo("refund"))
+    assert not undo_search.skip(replay, "ship")
     assert replay.begin_undoing() == [undo("refund")]
     assert (replay.allows("refund"), replay.allows("ship")) == (True, False)
 
 
 def test_the_undo_step_of_a_skipped_call_does_not_count():
     replay = Replay("t", history("charge", undo_steps=REFUND, owed=Owed("charge")), CANCELLING)
-    replay.skip("reserve"), replay.register(undo("release"))
-    assert not replay.has_undos()
+    undo_search.skip(replay, "reserve"), undo_search.register(replay, undo("release"))
+    assert not replay.undos.registered
 
 
 def test_a_function_that_hung_stops_when_it_has_registered_what_it_owes():
     replay = Replay("t", history(undo_steps=REFUND, owed=Owed(None, hung=True)), CANCELLING)
     with pytest.raises(Stop):
-        replay.register(undo("refund"))
+        undo_search.register(replay, undo("refund"))
 
 
 def test_a_write_is_made_once_and_never_after_the_run_has_ended():
     replay = Replay("t", History(writes={"emit": of_write(True)}))
-    assert [replay.write(replay.numbered("emit")) for _ in range(2)] == [of_write(True), RUN]
+    assert [replay.write(replay.names.numbered("emit")) for _ in range(2)] == [of_write(True), RUN]
     replay.end()
     assert (replay.phase, replay.write("cancel")) == (ENDED, SKIP)
 
@@ -96,7 +97,7 @@ def test_a_write_is_made_once_and_never_after_the_run_has_ended():
 def test_a_task_that_is_undone_writes_nothing_that_follows_a_skipped_step():
     replay = Replay("t", history("later"), CANCELLING)
     assert replay.write("emit") is RUN
-    replay.skip("charge")
+    undo_search.skip(replay, "charge")
     assert replay.write("emit") is SKIP
 
 

@@ -320,8 +320,8 @@ class Work:
         first.
         """
         step, replay = attempt.step, self._run.replay
-        may_be_undone = attempt.was_called and not step.is_irreversible and replay.has_undos()
-        return may_be_undone and replay.undo_gets(self._run.key_of(step.first_name))
+        may_be_undone = attempt.was_called and not step.is_irreversible and bool(replay.undos.registered)
+        return may_be_undone and replay.undos.receives_key(self._run.key_of(step.first_name))
 
     async def abandon(self) -> None:
         """Stop waiting for the steps that still execute."""

@@ -226,7 +226,9 @@ class AsyncRun:
         if not (main.done() or calls.open or calls.is_stuck):
             patience = _REPLAY_SECONDS
         else:
-            patience = _LOOK_SECONDS if self._activity.has_branches and run.replay.unregistered() else 0.0
+            patience = (
+                _LOOK_SECONDS if self._activity.has_branches and run.replay.undos.unregistered() else 0.0
+            )
         left = calls.moved_at + patience - calls.stopwatch()
         return left if left > 0 else None
 

@@ -31,6 +31,7 @@ from dura.app.execution.call_checks import (
 from dura.app.execution.execution import Execution, current_attempt
 from dura.app.execution.spawn_calls import decide_spawns
 from dura.app.execution.wait_calls import completed_result
+from dura.app.replay import undo_search
 from dura.app.replay.completion_order import Order
 from dura.app.replay.replay import RUN, SKIPPED, WORKING, Stop
 from dura.app.replay.spawn_matching import Spawn
@@ -526,9 +527,9 @@ class Calls:
         if self._release_cancelled():
             return True
         names = [name for name in self.open if name not in self._cancelled_before]
-        name = min(names, key=run.replay.was_open, default=None)
-        if name is None or not run.replay.skip(name):
-            return (not self.open or run.replay.is_behind()) and self._fire_sleep()
+        name = min(names, key=run.replay.history.was_open, default=None)
+        if name is None or not undo_search.skip(run.replay, name):
+            return (not self.open or undo_search.is_behind(run.replay)) and self._fire_sleep()
         self._return(name, SKIPPED)
         return True
 

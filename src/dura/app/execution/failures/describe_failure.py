@@ -20,11 +20,13 @@ from dura.app.definitions import store_override
 from dura.app.replay.except_blocks import failed_step_of
 from dura.app.replay.failure_policy import calls_of, is_successful_exit, members, passed_on
 from dura.app.replay.placeholders import Missing
+from dura.app.replay.registered_undos import RAISING
 from dura.app.replay.replay import WORKING, Replay
 from dura.app.replay.spawn_matching import Call
 from dura.app.replay.stored_exceptions import rebuilt, stored_form
 from dura.errors import GiveUp, StepFailed, TaskFailed, mark
 from dura.records import ClaimedTask
+from dura.records.constants import NOT_STEPS
 from dura.records.step_outcomes import Stored, exception_in, failure_in, of_failure
 from dura.store.steps import failure_reasons
 from dura.store.steps.failure_reasons import Origin
@@ -111,13 +113,40 @@ def facts_of_calls(replay: Replay, error: BaseException, *, on_purpose: bool) ->
     first = error.step if isinstance(error, StepFailed) else next(iter(fatal), None)
     return failure_reasons.present(
         {
-            failure_reasons.UNHANDLED: replay.unhandled_failures(),
+            failure_reasons.UNHANDLED: _unhandled_failures(replay),
             failure_reasons.RAISED_FROM: [step for each in chain if (step := failed_step_of(each))],
-            failure_reasons.HANDLERS: [] if first is None else replay.replayed_after(first),
+            failure_reasons.HANDLERS: [] if first is None else _replayed_after(replay, first),
             failure_reasons.HANDLED: handled,
             failure_reasons.PASSES_ON: fatal,
         }
     )
+
+
+def _unhandled_failures(replay: Replay) -> list[str]:
+    """Return the calls that failed or timed out and after which the function made no further call.
+
+    For example, several calls in one `gather` may fail. The call whose outcome was stored last is never
+    included.
+
+    A call that never began or was cancelled is not a further call. The other coroutines of a `gather`
+    make such calls while the task is failing.
+    """
+    kinds = {step: each.kind for step, each in replay.history.outcomes.items()} | dict(replay.finished)
+    made = [step for step, kind in kinds.items() if kind not in NOT_STEPS]
+    # Writes such as `emit` take effect at once, so they always count as made. They are never in `asked`.
+    unmade = set(replay.asked).difference(made)
+    calls = max((count for count, step in enumerate(replay.calls, 1) if step not in unmade), default=0)
+    return [step for step in made[:-1] if kinds[step] in RAISING and replay.seen_at.get(step, -1) >= calls]
+
+
+def _replayed_after(replay: Replay, failure: str) -> list[str]:
+    """Return the calls that the function made after the step `failure` failed, and that earlier runs finished.
+
+    This happens when a requeued step fails again. The steps in its `except` block then still have their
+    outcomes from the first failure.
+    """
+    calls = replay.calls[replay.seen_at.get(failure, len(replay.calls)) :]
+    return [step for step in calls if step in replay.history.outcomes and step != failure]
 
 
 def failure_of(
@@ -356,7 +385,9 @@ class FailurePath:
         # An earlier run may have got further than this one, and made calls after a write. So look at the
         # stored history too.
         followed = history.writes.keys() - self.void
-        if not (replay.waits() or history.attempts.keys() - history.outcomes.keys() - {BETWEEN_STEPS}):
+        if not (
+            replay.history.open_waits() or history.attempts.keys() - history.outcomes.keys() - {BETWEEN_STEPS}
+        ):
             followed.difference_update(history.last_writes)
         return [
             step

@@ -22,6 +22,7 @@ from dura.app.definitions.step_options import StepCall
 from dura.app.execution.execution import Execution
 from dura.app.execution.failures.to_settlement import settlement_of
 from dura.app.execution.steps.retries import function_failed
+from dura.app.replay import undo_search
 from dura.app.replay.replay import Stop
 from dura.base.clock import add_seconds, monotonic
 from dura.base.log import logger_of
@@ -214,7 +215,7 @@ def _expire(run: Execution) -> None:
     for thread, attempt in run.busy.copy().items():
         if attempt.abandon(keeps_result=True):
             run.busy.pop(thread, None)
-    if run.stopped_by.hung and run.definition.takes_context and run.replay.follows_result():
+    if run.stopped_by.hung and run.definition.takes_context and undo_search.follows_result(run.replay):
         # The function may not hang at all, but be on its way from a step to the `on_failure` below it.
         until = monotonic() + _REGISTERING_SECONDS
         while not run.is_released and monotonic() < until:

@@ -15,6 +15,7 @@ from dura.app.definitions.hooks import is_tracker
 from dura.app.execution.execution import LOST, End, Execution, StopKind, ends_run
 from dura.app.execution.failures.describe_failure import failure_of
 from dura.app.execution.steps.changed_code_guard import CodeChanged
+from dura.app.replay import undo_search
 from dura.app.replay.replay import Replay, Stop
 from dura.base.log import Stack, logger_of
 from dura.base.states import State, UnfitKind
@@ -102,7 +103,12 @@ def settlement_of(run: Execution) -> Settlement | None:
         settlement = settlement._replace(not_called=True)
     if settlement is None:
         return None
-    if end.is_late and end.hung and run.replay.follows_result() and run.replay.takes_back_steps():
+    if (
+        end.is_late
+        and end.hung
+        and undo_search.follows_result(run.replay)
+        and run.replay.undos.takes_back_steps()
+    ):
         run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
     if end.is_late:
         # The waits are read only now, because the deadline may have been noticed on an event loop.
@@ -111,7 +117,7 @@ def settlement_of(run: Execution) -> Settlement | None:
             settlement = settlement._replace(reason=run.database.read(explain))
     if end.kind is StopKind.RETRY:
         # The store may find that a failed attempt was the last one, if the task was spawned with `max_attempts`.
-        asks = not run.replay.owes_nothing() and run.would_ask(on_purpose=end.on_purpose)
+        asks = not undo_search.owes_nothing(run.replay) and run.would_ask(on_purpose=end.on_purpose)
         settlement = settlement._replace(asks=asks, on_purpose=end.on_purpose)
     if run.reactions:
         settlement = settlement._replace(reactions=run.reactions)
@@ -226,17 +232,20 @@ def record_owed(run: Execution) -> None:
     itself.
     """
     replay = run.replay
-    may_owe = replay.has_undos() or run.stopped_by.hung or replay.has_exits()
+    may_owe = bool(replay.undos.registered) or run.stopped_by.hung or replay.undos.has_exits()
     has_unseen = replay.has_late_result or (run.definition.is_async and not replay.has_got_all_results())
     if replay.ending is not None:
         return
     if has_unseen and not run.stopped_by.hung:
         # The function may not have reached the undo step of its latest step. `after` should name that step,
         # and "" matches none. The task is thus replayed at its deadline.
-        _store_owed(run, replay.owed()._replace(after=""))
+        _store_owed(run, undo_search.owed(replay)._replace(after=""))
     elif may_owe or run.stopped_by.may_hide_undo or _notes_that_nothing_is_owed(run):
         _store_owed(
-            run, replay.owed(hung=run.stopped_by.hung)._replace(may_hide=run.stopped_by.may_hide_undo)
+            run,
+            undo_search.owed(replay, hung=run.stopped_by.hung)._replace(
+                may_hide=run.stopped_by.may_hide_undo
+            ),
         )
 
 
@@ -249,7 +258,7 @@ def spare_replay(run: Execution) -> bool:
         if _is_cancelled_without_undos(run):
             # With `hung=True`, the next run replays the function only as far as the recorded undo steps,
             # and there are none.
-            _store_owed(run, run.replay.owed(hung=True))
+            _store_owed(run, undo_search.owed(run.replay, hung=True))
             return True
     return False
 
@@ -273,11 +282,13 @@ def _is_cancelled_without_undos(run: Execution) -> bool:
     if replay.has_returned:
         # If a cancellation comes after an irreversible step, dura reports any work that is left. Only a
         # replay can show that there is none.
-        is_complete = not (replay.irreversible or replay.owed().open) and replay.has_got_all_results()
+        is_complete = (
+            not (replay.undos.irreversible or undo_search.owed(replay).open) and replay.has_got_all_results()
+        )
         return is_complete and run.is_cancelled()
     if replay.has_begun():
         # A replay may get the result of a child that has completed, and go on to its undo step.
-        if not (run.met_cancellation and replay.stands_at_call()):
+        if not (run.met_cancellation and undo_search.stands_at_call(replay)):
             return False
         if (awaited := replay.task_waits.get(replay.calls[-1])) is None:
             return True
@@ -299,7 +310,7 @@ def _found_no_undos(run: Execution) -> bool:
     outcome.
     """
     is_working = run.definition.takes_context and run.replay.ending is None
-    return is_working and not (run.needs_replay or run.has_unseen or run.replay.is_behind())
+    return is_working and not (run.needs_replay or run.has_unseen or undo_search.is_behind(run.replay))
 
 
 def _notes_that_nothing_is_owed(run: Execution) -> bool:
@@ -311,7 +322,7 @@ def _notes_that_nothing_is_owed(run: Execution) -> bool:
     if not (run.definition.takes_context and run.stopped_by.kind in (StopKind.RESUME, StopKind.RETRY)):
         return False
     noted = run.replay.history.owed
-    return bool(run.claim.deadline_at) or run.replay.owed().after != (noted and noted.after)
+    return bool(run.claim.deadline_at) or undo_search.owed(run.replay).after != (noted and noted.after)
 
 
 def _store_owed(run: Execution, owed: Owed) -> None:

@@ -29,6 +29,7 @@ from dura.app.execution.failures.to_settlement import settle_now
 from dura.app.execution.spawn_calls import decide_spawns
 from dura.app.execution.steps.retries import function_failed
 from dura.app.execution.steps.save_outcome import mark_irreversible
+from dura.app.replay import undo_search
 from dura.app.replay.failure_policy import decisive, is_on_purpose, is_stored_as, passed_on
 from dura.app.replay.placeholders import GUESSES
 from dura.app.replay.replay import Stop
@@ -79,7 +80,7 @@ def begin_again(run: Execution, error: BaseException | None) -> bool:
     """
     unfit = run.unfit_values
     assert unfit is not None
-    if run.stopped or not run.replay.is_behind():
+    if run.stopped or not undo_search.is_behind(run.replay):
         return False
     if error is not None and not unfit.hides_errors and isinstance(decisive(error), Unfit):
         unfit.hides_errors = True
@@ -116,7 +117,7 @@ class Undoing:
         self._ending = run.replay.ending
         self._unplaced: str | None = None
         """A finished irreversible call that the replay has not passed, although it has undo steps left to run."""
-        self._follows_result = run.replay.follows_result()
+        self._follows_result = undo_search.follows_result(run.replay)
         self._error = error and decisive(error)
         run.error = self._error
         run.at_end.add(self._let_go)
@@ -140,11 +141,11 @@ class Undoing:
         point = PointOfNoReturn(run, self._ending)
         if point.calls:
             self._waive_before(point.positions)
-            registered = [undo for undo in registered if undo.step not in run.replay.waived]
+            registered = [undo for undo in registered if undo.step not in run.replay.undos.waived]
         # Otherwise, the next run would mistake the outcomes of new undo steps for those of ordinary steps.
-        if (changes := run.replay.unstored_undos()) is not None:
+        if (changes := run.replay.undos.changes(run.replay.finished)) is not None:
             run.change(step_attempts.record_undo_steps, changes)
-            run.replay.note_undos_stored(changes)
+            run.replay.undos.note_stored(changes)
         if not run.replay.has_returned and (step := point.passed()) is not None:
             run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.WORK_LEFT, step))
         for undo in registered:
@@ -192,9 +193,13 @@ class Undoing:
         """
         run, replay = self._run, self._run.replay
         may_ask = run.definition.asks_before_undo and not run.is_dry
-        if not (may_ask and replay.takes_back_steps()) or self._ending.skips_unreached or self._unfit.first:
+        if (
+            not (may_ask and replay.undos.takes_back_steps())
+            or self._ending.skips_unreached
+            or self._unfit.first
+        ):
             return
-        lost = [step for step in replay.lost() if step not in replay.history.outcomes]
+        lost = [step for step in replay.undos.lost() if step not in replay.history.outcomes]
         missed = self._missed() or (f"the undo step {lost[0]!r}" if lost else None)
         if missed is None and self._unplaced is None:
             return
@@ -245,12 +250,14 @@ class Undoing:
         For example, a payment must not be refunded once the order has shipped.
         """
         replay, last = self._run.replay, list(positions)[-1]
-        self._unplaced = replay.waive_before(positions, can_ask=self._run.definition.asks_before_undo)
+        self._unplaced = replay.undos.waive_before(
+            positions, replay.calls, can_ask=self._run.definition.asks_before_undo
+        )
         if None in positions.values() and self._was_diverted():
             # Also drop the undo steps that this replay did not reach. Reporting them as left out might lead
             # someone to refund an order that has shipped.
-            replay.waive_unregistered()
-        waived = replay.waived
+            replay.undos.waive_unregistered()
+        waived = replay.undos.waived
         left_out = encode(list(waived), "the undo steps") if waived else None
         self._run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.IRREVERSIBLE, last, left_out))
         if waived and (reason := self._ending.reason):
@@ -293,16 +300,16 @@ class Undoing:
                 self._report_left_out()
             run.error = self.failures[0]
             run.stop(self._failure(Origin.UNDOING, message, step=self.failures[0].step, **facts))
-        elif not (run.replay.has_undos() or run.replay.unregistered()):
+        elif not (run.replay.undos.registered or run.replay.undos.unregistered()):
             settle_now(run, partial(end_intact, reason=reason))
             run.stop()
         else:
-            for step in run.replay.unregistered():
+            for step in run.replay.undos.unregistered():
                 logger.warning(
                     "%s: task %s no longer registers its undo step %r", run.claim.task.name, run.task_id, step
                 )
             self._report_left_out()
-            steps, only_exits = run.replay.undone()
+            steps, only_exits = list(run.replay.undos.registered), run.replay.undos.are_only_exits()
             settle_now(run, partial(end_undone, reason=reason, undo_steps=steps, only_exits=only_exits))
             run.stop()
 
@@ -319,7 +326,7 @@ class Undoing:
     def _left_out(self) -> list[str]:
         """Return the undo steps that only an earlier run has registered, and that have not run."""
         replay = self._run.replay
-        steps = [step for step in replay.unregistered() if step not in replay.history.outcomes]
+        steps = [step for step in replay.undos.unregistered() if step not in replay.history.outcomes]
         return steps[:MAX_UNDO_STEPS_LEFT]
 
     def _report_left_out(self) -> None:
@@ -345,7 +352,7 @@ class Undoing:
 
         `stopped_by` is the error that kept the function from registering its remaining undo steps.
         """
-        waiting = self._held or dict.fromkeys(reversed(self._run.replay.unregistered()), stopped_by)
+        waiting = self._held or dict.fromkeys(reversed(self._run.replay.undos.unregistered()), stopped_by)
         causes = [f"the undo step {step!r} waits, because of {error}" for step, error in waiting.items()]
         holdup = Unfit(causes[0] if causes else f"the undo steps wait, because of {stopped_by}")
         holdup.delays_undo = True
@@ -354,7 +361,7 @@ class Undoing:
     def _may_hide_steps(self) -> bool:
         """Whether an unreadable stored value stopped the replay, and the undo steps after it are unknown."""
         was_stopped = self._unfit.used is not None or not self._has_ended_as_before()
-        return was_stopped and not self._run.replay.knows_owed_ahead()
+        return was_stopped and not undo_search.knows_owed_ahead(self._run.replay)
 
     def _missed(self) -> str | None:
         """Describe the place in the function that the replay should have reached, for an error message.
@@ -362,11 +369,11 @@ class Undoing:
         Undo steps from that place on were not registered. Returns None if no undo step can be missing.
         """
         replay, skipping = self._run.replay, self._skipping
-        unregistered, unreached = replay.unregistered(), replay.unreached()
+        unregistered, unreached = replay.undos.unregistered(), replay.unreached()
         was_cut = skipping.needs is not None or self._unfit.used or not self._has_ended_as_before()
         if self._was_diverted():
             return None  # No corrected code would get there, so the undo steps on that path can only be reported.
-        if step := replay.missed() or (unregistered and unreached and unreached[-1]):
+        if step := undo_search.missed(replay) or (unregistered and unreached and unreached[-1]):
             return f"{step!r}, which had finished earlier" + "".join(
                 f", and the undo step {each!r}" for each in unregistered[:1]
             )
@@ -374,7 +381,7 @@ class Undoing:
         # on purpose.
         if unregistered and (was_cut or skipping.inserted or self._has_slipped()):
             return f"the undo step {unregistered[0]!r}"
-        if skipping.is_unsure or (was_cut and replay.is_behind()):
+        if skipping.is_unsure or (was_cut and undo_search.is_behind(replay)):
             return "the point where it had stopped earlier"
         return None
 
@@ -412,7 +419,7 @@ class PointOfNoReturn:
 
     def __init__(self, run: Execution, ending: Ending) -> None:
         self._run, self._ending, replay = run, ending, run.replay
-        self._owes = replay.has_undos() or bool(replay.unregistered())
+        self._owes = bool(replay.undos.registered) or bool(replay.undos.unregistered())
         self._decides = ending.is_intact and not run.is_dry
         if self._decides and self._owes:
             self._mark_earlier_calls()
@@ -502,7 +509,7 @@ class PointOfNoReturn:
     def _mark_earlier_calls(self) -> None:
         """Mark steps as irreversible in the store if they were called before a deploy added `irreversible=True`."""
         history = self._run.replay.history
-        for name, step in self._run.replay.irreversible.items():
+        for name, step in self._run.replay.undos.irreversible.items():
             was_called = name in history.outcomes or step.first_name in history.attempts
             if was_called and step.first_name not in history.marked:
                 mark_irreversible(self._run, step)
@@ -520,7 +527,7 @@ class FamilyStop:
 
     def __init__(self, run: Execution, undos: Sequence[Undo]) -> None:
         self._run = run
-        self._applies = not (run.is_dry or all(run.replay.is_exit(undo.step) for undo in undos))
+        self._applies = not (run.is_dry or all(run.replay.undos.is_exit(undo.step) for undo in undos))
         self._cancels = self._applies and run.definition.undo_cancels_children
 
     def wait(self) -> dict[str, str]:
@@ -593,7 +600,7 @@ def _ask_after_accident(run: Execution, ending: Ending) -> None:
         Stop: The task waits for the answer.
     """
     is_undecided = ending.is_accident and ending.is_intact and not run.is_dry
-    if is_undecided and run.definition.asks_before_undo and run.replay.takes_back_steps():
+    if is_undecided and run.definition.asks_before_undo and run.replay.undos.takes_back_steps():
         ask = partial(undo_answer.ask_instead, holder=run.holder, reason=json.dumps(ending.reason))
         if run.write(ask):
             raise run.park()

@@ -230,7 +230,7 @@ class NewSteps:
         history = self._replay.history
         if role == StepRole.UNDO:
             return []  # Undo steps run in reverse, after the function has made its calls.
-        waits = self._replay.waits().intersection(history.reached_waits()) - {UNDO_QUESTION}
+        waits = self._replay.history.open_waits().intersection(history.reached_waits()) - {UNDO_QUESTION}
         begun = dict.fromkeys([*history.attempts, *history.in_progress])
         for stopped in (history.owed, history.requeued_from):
             begun |= dict.fromkeys(() if stopped is None else stopped.open)
@@ -261,7 +261,7 @@ class NewSteps:
     def _is_called(self, step: str) -> bool:
         replay = self._replay
         is_registered = replay.phase is UNDOING and replay.allows(step)
-        return replay.has_asked(step) or is_registered or replay.has_reached(step)
+        return step in replay.asked or is_registered or replay.has_reached(step)
 
     def _is_from_missed_code(self, name: str) -> bool:
         """Whether the call `name`, which the function is making, comes through code that the checksums miss."""

@@ -69,7 +69,7 @@ def step_failed(
         raise _hand_back_at_stop(run, f"step {step.name!r}", error) from error
     note_wrong_loop(error)
     run.note_failure(step.name, error)
-    task, before = run.claim.task, run.replay.attempts(step.first_name)
+    task, before = run.claim.task, run.replay.history.attempts_of(step.first_name)
     named, made = (task.name, step.name, task.task_id), before.failures + 1
     call = failed_call(run, step.name, step.first_name, error)
     if run.outbox is not None:
@@ -141,7 +141,7 @@ def cancelled_step_failed(run: Execution, step: StepCall, error: BaseException) 
 
 def reset_poll_failures(run: Execution, step: StepCall) -> None:
     """Reset the failure count of a poll step after a call that did not fail."""
-    before = run.replay.attempts(step.first_name)
+    before = run.replay.history.attempts_of(step.first_name)
     if before.failures:
         postpone(run, step, before._replace(failures=0), 0, None)
 
@@ -248,7 +248,7 @@ def _times_out_beside_children(run: Execution, raised: BaseException) -> bool:
     For example, a wait for a child has timed out. Each retry would replay that stored timeout, while the child
     kept working.
     """
-    cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps() and not run.is_dry
+    cancels = run.definition.undo_cancels_children and run.replay.undos.takes_back_steps() and not run.is_dry
     if not (cancels and is_for_good(raised, ())):
         return False
     members = run.read(partial(descendants.descendants, task_id=run.task_id))
@@ -320,6 +320,6 @@ def _pause(run: Execution, step: StepCall | None, verdict: Verdict, seconds: flo
 
     `step` is None if the code between the steps has raised the exception.
     """
-    before = run.replay.attempts(BETWEEN_STEPS if step is None else step.first_name)
+    before = run.replay.history.attempts_of(BETWEEN_STEPS if step is None else step.first_name)
     reason = printable(in_one_line(verdict.pause or verdict.error))
     return postpone(run, step, before._replace(pauses=before.pauses + 1), seconds, reason)

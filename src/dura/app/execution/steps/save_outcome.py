@@ -121,7 +121,7 @@ def plain_result(run: Execution, step: str, outcome: Stored | None, was: str | N
     """
     if outcome is None or not (outcome.kind is was is None) or outcome.value is None:
         return None
-    registrations, claim = run.replay.registrations, run.claim
+    registrations, claim = run.replay.undos.unstored, run.claim
     if (
         run.holder.undoing
         or run.is_dry
@@ -255,7 +255,7 @@ def save_with_changes(
             raise  # The error counts as a failed attempt of the step, unless it is an outage.
         raise run.lose(error) from error
     if changes is not None:
-        run.replay.note_undos_stored(changes)
+        run.replay.undos.note_stored(changes)
     run.note_stored({name: outcome})
     return outcome
 
@@ -276,7 +276,7 @@ def mark_irreversible(run: Execution, step: StepCall) -> None:
         return
     form = step.result_form()
     kind = Mark.TRANSACTION if step.is_transaction else Mark.BEGUN
-    position = None if run.holder.undoing else run.replay.undo_position()
+    position = None if run.holder.undoing else run.replay.undos.position()
 
     def operation(tx: Transaction) -> bool:
         task_id = run.held(tx)
@@ -325,7 +325,7 @@ def record_lost_result(run: Execution, step: StepCall, refusal: NotStorable) -> 
     """
     name, database = step.first_name, run.database
     call, form = failed_call(run, step.name, name, refusal), step.result_form()
-    before, reason = run.replay.attempts(name), printable(in_one_line(refusal))
+    before, reason = run.replay.history.attempts_of(name), printable(in_one_line(refusal))
 
     def operation(tx: Transaction) -> None:
         step_attempts.postpone(tx, run.holder, name, before, 0, reason, None, call, form)

@@ -134,7 +134,7 @@ class Attempt:
 
     def count(self) -> tuple[int, int]:
         """Return the number of this attempt, counted from 1, and the number of attempts that the step allows."""
-        return self.run.replay.attempts(self.step.first_name).failures + 1, self.step.attempts
+        return self.run.replay.history.attempts_of(self.step.first_name).failures + 1, self.step.attempts
 
     def info(self) -> StepInfo:
         """Return the description of this call that hooks and libraries receive."""
@@ -492,7 +492,7 @@ def begin_once(run: Execution, step: StepCall) -> bool:
         partial(once_steps.begin, holder=holder, step=step.name, names=step.names, result_form=form)
     )
     run.doubted.setdefault(step.name, None)
-    run.replay.once.add(step.name)
+    run.replay.undos.note_once(step.name)
     if may_call:
         run.doubted[step.name] = step, None
     return may_call
@@ -558,7 +558,7 @@ def _resolve_doubt(run: Execution, step: StepCall) -> Stored | Wait | None:
         # requeued.
         run.doubted[step.name] = None
         error = GiveUp(f"{by} chose to let it fail, after this: {doubt.error or _INTERRUPTED}")
-        calls = max(run.replay.attempts(step.first_name).failures, 1)
+        calls = max(run.replay.history.attempts_of(step.first_name).failures, 1)
         return outcome_of_failure(error, calls, undoes=run.replay.ending is not None, on_purpose=True)
     try:
         result = as_new(load_named, step.codec, None if answer == _DONE else answer["result"], None)

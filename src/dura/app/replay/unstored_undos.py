@@ -10,7 +10,7 @@ from dura.records.step_outcomes import (
 )
 
 
-class UndoRegistrations:
+class UnstoredUndos:
     """The undo steps that the task's next write has to add to the store, or to remove from it."""
 
     __slots__ = ("_added", "_history", "_released", "_stored", "position")
