@@ -213,7 +213,7 @@ class SettlementWriter:
         lost = settle_and_claim.settle(database, self.settlement)
         # Release the run's limit slot only if the handler has returned. A run that has timed out is settled
         # while its thread is still executing.
-        if lost is not None and not self.claim.thread:
+        if lost is not None and not self.claim.handler.thread:
             database.write(partial(wake_runs.record_return, run_id=task.run_id, token=task.claim_token))
         if lost is not None:
             self.note_refusal(lost)
@@ -320,7 +320,7 @@ def run_handler(
             claim.enter(executing, engine.database.stopwatch())
             if "django.db" in sys.modules:
                 django_connections.renew()
-                claim.outer_atomics = django_connections.atomic_depth()
+                claim.handler.outer_atomics = django_connections.atomic_depth()
             if task.reclaims:
                 _allow_for_overrun(engine, claim)
             result = variables.run(handler, engine, task)
@@ -332,7 +332,7 @@ def run_handler(
                 _exit_fork(sys.exc_info()[1])
             if "django.db" in sys.modules:
                 django_connections.renew()
-            if claim.end_reason is ClaimEnd.LOST:
+            if claim.ended is ClaimEnd.LOST:
                 _note_overrun(claim)
         if claim.ended:
             _report_swallowed(claim)
@@ -345,7 +345,7 @@ def run_handler(
         return Settlement.completion(task, text, undone=claim.owes_nothing)
     except WorkflowSuspended:
         if claim.ended:
-            logger.debug("%s: task %s is %s", task.name, task.task_id, claim.end_reason)
+            logger.debug("%s: task %s is %s", task.name, task.task_id, claim.ended)
             return None
         message = (
             "the handler raised WorkflowSuspended although the task was not waiting for an event or sleeping"
@@ -419,7 +419,7 @@ def report_lost(task: ClaimedTask, error: Exception) -> None:
 
 def _report_swallowed(claim: Claim) -> None:
     """Log an error if the handler swallowed `WorkflowSuspended`. Returning after `await_event` is allowed."""
-    if claim.signalled:
+    if claim.engine_calls.signalled:
         logger.error(
             "%s: the handler of task %s continued after the task was suspended, because it swallowed "
             "WorkflowSuspended (with a bare `except:` or `except BaseException`). The result of the "
@@ -499,8 +499,8 @@ def _failure(task: ClaimedTask, reason: Mapping[str, object], *, retryable: bool
 
 def _note_overrun(claim: Claim) -> None:
     """Remember how long a handler took that has lost its claim, if that was longer than its lease."""
-    seconds, lease = claim.database.stopwatch() - claim.began, claim.lease_seconds
-    if lease and seconds > lease and not claim.is_renewed:
+    seconds, lease = claim.database.stopwatch() - claim.handler.began, claim.lease_seconds
+    if lease and seconds > lease and not (claim.pool and claim.pool.renews_leases):
         _overruns[claim.task.run_id] = seconds
         if len(_overruns) > _MAX_OVERRUNS:
             _overruns.popitem(last=False)

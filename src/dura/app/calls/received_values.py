@@ -211,7 +211,7 @@ def offered(run: Execution, receiving: Wait) -> tuple[int, ...]:
 
 def read_offers(run: Execution) -> None:
     """Load the task's set-aside messages, once per run. An async run does so before it calls its function."""
-    if run.claim.has_refusals and run.replay.ending is None and _Offers not in run.parts:
+    if run.claim.settings.has_refusals and run.replay.ending is None and _Offers not in run.parts:
         read = partial(messages.on_offer, task_id=run.task_id, now=run.guarded(run.database.now))
         run.parts[_Offers] = _Offers(run.task_id, run.definition.fn, run.read(read))
 

@@ -43,7 +43,7 @@ from dura.records.action_previews import Plan
 from dura.records.dry_run import DeployReport, FindingKind, Judgement
 from dura.records.step_outcomes import Ending, History, child_in, group_in
 from dura.redaction import Redaction
-from dura.store.claims.claim import Claim, claim_of, current, is_dry_run
+from dura.store.claims.claim import Claim, TaskSettings, claim_of, current, is_dry_run
 from dura.store.operators.action_preview import plan_again, plan_requeue
 from dura.store.operators.outcomes_to_forget import Past, Rewind
 from dura.store.operators.task_with_run import read_tasks
@@ -385,9 +385,9 @@ class Runner:
             params=decode(position.params), claim_token=0, queue=position.queue,
         )  # fmt: skip
         claim = claim_of(self._engine.database, task)
-        claim.policy, claim.meta, claim.ending = trace, position.meta, position.ending
-        claim.defaults = position.defaults
-        claim.outer_atomics = atomic_depth()
+        claim.policy, claim.ending = trace, position.ending
+        claim.settings = TaskSettings(meta=position.meta, defaults=position.defaults)
+        claim.handler.outer_atomics = atomic_depth()
         try:
             with suppress(Stop):
                 copy_context().run(self._call, claim, trace)

@@ -56,7 +56,7 @@ def records_transactions(run: Execution) -> bool:
 
 def meta_of(run: Execution | None) -> str:
     """The metadata (JSON) that a spawn inherits from a run; empty if there is none."""
-    return "" if run is None else run.claim.meta
+    return "" if run is None else run.claim.settings.meta
 
 
 def scope_in_context() -> str:

@@ -156,14 +156,16 @@ class Preconditions:
         # now. A plain function (no context, no options of its own) only lacks the default limit on crashes.
         # To save a write, that limit is stored only after the first crash.
         lacks_rules = (
-            not claim.undoes if task.takes_context else claim.by_name and (task.has_own_rules or crashes)
+            not claim.settings.undoes
+            if task.takes_context
+            else claim.settings.by_name and (task.has_own_rules or crashes)
         )
-        may_lack_limit = task.limit and not 0 < claim.limit_count <= task.limit.count
+        may_lack_limit = task.limit and not 0 < claim.settings.limit_count <= task.limit.count
         try:
             own_defaults = task.defaults.values and task.defaults.to_store(run.claim.task.params)
         except InvalidValue:  # `_read_arguments` gets the same error.
             own_defaults = None
-        has_other_defaults = claim.defaults != (own_defaults or "")
+        has_other_defaults = claim.settings.defaults != (own_defaults or "")
         self._stored_defaults: dict[str, Any] = {}
         """The task's stored defaults, unless they are those of this code."""
         self._checks: tuple[tuple[object, Callable[[Preconditions], None], bool], ...] = (
@@ -262,7 +264,8 @@ class Preconditions:
         """
         run = self._run
         task, allowed = run.claim.task, run.definition.crashes
-        if run.policy is None and (run.claim.is_renewed or run.definition.is_async):
+        is_renewed = run.claim.pool is not None and run.claim.pool.renews_leases
+        if run.policy is None and (is_renewed or run.definition.is_async):
             _extend_lease_after_freeze(run)
         if run.policy is not None or (allowed is None and task.reclaims < SUSPICIOUS):
             return
@@ -316,7 +319,7 @@ class Preconditions:
 
     def _read_defaults(self) -> None:
         run = self._run
-        stored = decoded(run, self._run.claim.defaults or "{}", "", "tasks.defaults")
+        stored = decoded(run, self._run.claim.settings.defaults or "{}", "", "tasks.defaults")
         if type(stored) is not dict:
             raise fail_at_damage(run, ValueError("it is not a JSON object"), "tasks.defaults")
         self._stored_defaults = stored
@@ -327,7 +330,7 @@ class Preconditions:
         if self._stored_defaults:
             params = task.defaults.applied(params, self._stored_defaults)
         try:
-            if run.claim.by_name and not run.replay.has_begun():
+            if run.claim.settings.by_name and not run.replay.has_begun():
                 task.parameters.require_resolved(run.claim.task.params)
             load = task.parameters.load
             if task.parameters.has_tags and not run.replay.has_begun():
@@ -335,11 +338,11 @@ class Preconditions:
             try:
                 args, kwargs = load(params)
             except Unfit as refusal:
-                if not (has_begun := run.replay.has_begun()) and run.claim.by_name:
+                if not (has_begun := run.replay.has_begun()) and run.claim.settings.by_name:
                     raise  # The task was spawned by name, so its arguments have never been validated.
                 args, kwargs = reread_value(run, load, params, refusal=refusal, was_used=has_begun)
             self._args, self._kwargs = args, kwargs
-            self._rules = task.rules(args, kwargs) if run.claim.by_name else _ONLY_UNDOES
+            self._rules = task.rules(args, kwargs) if run.claim.settings.by_name else _ONLY_UNDOES
             self._demand = (
                 None if task.rate is None else task.rate.demand(task.key_of(task.rate, args, kwargs))
             )
@@ -368,7 +371,7 @@ class Preconditions:
         if self._rules.limit_key is not None:
             self._keep_order()
         run = self._run
-        run.claim.deadline_at = run.write(partial(fill_in, holder=run.holder, rules=self._rules))
+        run.claim.note_deadline(run.write(partial(fill_in, holder=run.holder, rules=self._rules)))
         if self._rules.limit_key is not None:
             raise self._run.park()
 

@@ -130,7 +130,7 @@ def ask_again(run: Execution, asking: Wait, *, has_changed: bool = False) -> Non
 
     if run.dry is not None:
         run.dry.ask_again(asking.step, has_changed=has_changed)
-    run.claim.stored.pop(asking.step, None)
+    run.claim.forget_stored(asking.step)
     run.write(operation)
 
 
@@ -138,7 +138,7 @@ def reject_message(run: Execution, receiving: Wait, refuser: messages.Refuser, w
     """Reject the message that a `ctx.receive` step has received, so that the step can receive another one."""
     if run.dry is not None:
         run.dry.set_aside(receiving.step, why)
-    run.claim.stored.pop(receiving.step, None)
+    run.claim.forget_stored(receiving.step)
     run.write(partial(waits.set_aside, receiving=receiving, refuser=refuser, why=why))
     run.replay.record(receiving.step, None)
 

@@ -70,8 +70,8 @@ def _is_worth_waiting(database: Store, error: StoreError, claim: Any) -> bool:
     if error.disconnected:
         return True
     # SQLite's backend notices at once if the calling thread holds the lock.
-    return not claim.transactions and (
-        get_ident() == claim.thread or not database.may_be_locked_by_application()
+    return not claim.handler.transactions and (
+        get_ident() == claim.handler.thread or not database.may_be_locked_by_application()
     )
 
 

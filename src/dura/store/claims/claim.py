@@ -4,10 +4,6 @@
 context variable. Threads that a handler starts do not inherit it, and must pass `claim_token=` or run under
 `contextvars.copy_context()`. The same is true on free-threaded Python: see `_keep_threads_from_inheriting`.
 
-A claim has a step cache, which saves the read before a step that has not run yet. A cache is valid for a
-short time, and only while the "claims version" is unchanged. That number changes whenever this process may
-have ended a claim, or stored a step for another claim.
-
 The protocols in this module describe objects of higher layers, which this module must not import.
 """
 
@@ -19,9 +15,8 @@ from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from functools import partial, wraps
-from math import inf
 from os import getpid
-from threading import Thread, get_ident
+from threading import Thread
 from time import monotonic
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 from weakref import ref
@@ -30,18 +25,12 @@ lazy import asyncio
 from dura.db.backend import Backend
 from dura.db.concurrency.current_claim import claim_variable
 from dura.records import ClaimedTask, TaskRef
-from dura.records.step_outcomes import Provenance
 from dura.store.claims.claim_runs import ClaimRow
+from dura.store.claims.engine_calls import CACHE_SECONDS, EngineCalls, StepCache
 from dura.store.claims.leases import next_renewal
+from dura.store.claims.running_handler import RunningHandler
 from dura.store.spawning.new_task import NewTask
 from dura.store.steps.checkpoints import Holder, Result
-
-CACHE_SECONDS: Final = 0.05
-"""Seconds for which a step cache is valid, unless this process changes the claims version earlier."""
-
-
-type AsyncTask = asyncio.Task[Any]
-"""An alias, because a dataclass or a protocol evaluates its annotations, which would import asyncio."""
 
 
 class Supervised(Protocol):
@@ -69,6 +58,13 @@ class Pool(Protocol):
     """The interface through which a handler uses the worker pool that runs it."""
 
     supervision: Supervised | None
+
+    @property
+    def renews_leases(self) -> bool:
+        """Whether the pool renews leases in the background, as the pools of a `Dura` application do."""
+
+    def abandon(self, task: ClaimedTask) -> None:
+        """Start a new thread for the worker, if the claim on `task` has ended and the handler's thread hangs."""
 
     def is_stopping(self) -> bool:
         """Return whether the pool is shutting down gracefully."""
@@ -122,43 +118,6 @@ class Run(Protocol):
         """Call the final hooks, if the task has ended. It raises nothing."""
 
 
-class ExecutingStep(Protocol):
-    """A call of a step's function, as the pool's main thread sees it."""
-
-    step: Any
-    """The `StepCall` that describes the step."""
-    began: float
-    """When the call began, in seconds on the engine's stopwatch."""
-    thread: int
-    async_task: AsyncTask | None
-    has_returned: bool
-    is_abandoned: bool
-    is_poll: bool
-
-    def first_name(self) -> str:
-        """Return the step's name from before any rename. The step's idempotency key is derived from it."""
-
-    def count(self) -> tuple[int, int]:
-        """Return the number of this attempt, counted from 1, and the number of attempts that the step is allowed."""
-
-    def provenance(self) -> Provenance | None:
-        """Return what is stored with the step's outcome about its code, or None for a poll."""
-
-    def result_form(self) -> str | None:
-        """Return the JSON Schema of the step's result, which is stored with a failed call."""
-
-
-class Listening(NamedTuple):
-    """The steps in which an async run waits without being suspended.
-
-    The pool notifies the run when a message or an event arrives for one of these steps.
-    """
-
-    steps: frozenset[str]
-    notify: Callable[[], object]
-    """Tells the run that a message or an event has arrived. Any thread may call it."""
-
-
 class ClaimEnd(StrEnum):
     """Why a claim has ended while its handler was executing."""
 
@@ -172,15 +131,18 @@ class ClaimEnd(StrEnum):
     """The task was cancelled, or another worker has taken the run."""
 
 
-@dataclass(slots=True)
-class StepCache:
-    """The names of all steps that a task had used when a transaction last found its claim valid."""
+class TaskSettings(NamedTuple):
+    """What the store has said about a claimed task for a `Dura` app. `ClaimRow` documents the fields."""
 
-    steps: set[str]
-    version: int
-    """The claims version before the transaction that filled this cache."""
-    until: float
-    """When the cache expires, on the monotonic clock."""
+    undoes: int = 1
+    by_name: int = 0
+    meta: str = ""
+    has_refusals: int = 0
+    """Whether the task has ever set a message aside because its code rejected the message's type."""
+    scheduled_for: str | None = None
+    """None unless this process has made the claim."""
+    defaults: str = ""
+    limit_count: int = 0
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
@@ -205,19 +167,8 @@ class Claim:
     """JSON of the outcome that the task gets once this run has executed its undo steps; empty for a normal run."""
     fresh: bool = False
     """Whether the task had no history when it was claimed."""
-    undoes: int = 1
-    by_name: int = 0
-    meta: str = ""
-    """The task's metadata as JSON, or an empty string if it has none."""
-    has_refusals: int = 0
-    """Whether the task has ever set a message aside because its code rejected the message's type."""
-    scheduled_for: str | None = None
-    """See `ClaimRow.scheduled_for`. It is None unless this process has made the claim."""
-    defaults: str = ""
-    """See `ClaimRow.defaults`."""
-    limit_count: int = 0
-    """See `ClaimRow.limit_count`."""
-    cache: StepCache | None = None
+    settings: TaskSettings = TaskSettings()  # noqa: RUF009 - it is immutable
+    engine_calls: EngineCalls = field(default_factory=EngineCalls)
     has_called: bool = True
     """Whether the task's function may have been called.
 
@@ -233,67 +184,28 @@ class Claim:
     # --- the steps ------------------------------------------------------------------------------------------
     renew_at: str = ""
     """The time from which storing a step also renews the lease; empty until the first step is stored."""
-    in_checkpoint: str = ""
-    """The step whose function `engine.checkpoint` is calling. It is empty if there is none, or it is unknown."""
-    moved_at: float = 0.0
-    """The engine's stopwatch time at which the handler began, or last looked up or stored a step."""
-    last_kept: object = None
-    """A marker that is replaced whenever a step result is stored, so that `cache_steps` can detect a race."""
-    may_cache: bool = True
-    """Whether to use the step cache. False for runs of a `Dura` app, which track their steps themselves."""
     stored: dict[str, None] = field(default_factory=dict)
     """The names of the steps stored under this claim that a failover could lose. The dict is an ordered set."""
-    steps: dict[str, ExecutingStep] = field(default_factory=dict)
-    """The latest call of each step that has begun and has no outcome yet, by step name."""
-    returned: dict[str, str | None] = field(default_factory=dict)
-    """The steps whose outcomes the engine has returned to the handler, each with the event that it waited for."""
 
     # --- the handler ----------------------------------------------------------------------------------------
-    has_handler: bool = False
-    """Whether this process has called a handler under this claim, unlike a program that claims tasks by hand."""
-    owes_nothing: bool = False
-    """Whether the task's function has returned without registering an undo step."""
-    is_unwanted: bool = False
-    """Whether the pool has seen that the claim of this async run has ended, or that its task is to be cancelled."""
-    abandon: Callable[[], None] | None = None
-    """Starts a replacement thread for the worker, if the claim has ended and the handler's thread hangs."""
+    handler: RunningHandler = field(default_factory=RunningHandler)
     pool: Pool | None = None
     has_outlived_pool: bool = False
     """Whether the pool stopped while the handler was still executing."""
-    is_renewed: bool = False
-    """Whether the pool renews the lease in the background, as the pools of a `Dura` application do."""
     policy: Any = None
     """The `Policy` of a dry run or of a test's replay check. None for an ordinary run."""
     run: Run | None = None
     """The run of the `@app.task` function, from its start until its final hooks have been called; else None."""
     at_end: Callable[[], None] | None = None
     """The callback that `let_go` calls. It is set when an `@app.task` function has ended."""
-    ended: bool = False
-    """Whether the claim ended while its handler was still executing. Only `end` sets it."""
-    end_reason: ClaimEnd | None = None
-    signalled: bool = False
-    """Whether `WorkflowSuspended` was raised."""
-    check_at: float = 0.0
-    """The monotonic time from which `raise_if_cancelled` may read the store again for a handler of the engine."""
-    began: float = inf
-    """When the handler began, in seconds on the engine's stopwatch."""
-    thread: int = 0
-    """The id of the thread that runs the handler or its event loop; 0 unless a pool is executing the handler."""
-    async_task: AsyncTask | None = None
-    """The asyncio task that runs the task's function, if the function is async."""
-    driver: AsyncTask | None = None
-    """The asyncio task in which a pool executes the async handler. Cancelling it returns the run to the queue."""
-    listening: Listening | None = None
-    outer_atomics: int = 0
-    """How many of Django's `atomic()` blocks were open before the handler began, as those of a test are."""
-    transactions: int = 0
-    """How many of the handler's transactions may hold a lock of the store; see `note_transaction`."""
-    logged_at: float | None = None
-    """When the handler last logged a line, by the engine's stopwatch."""
+    owes_nothing: bool = False
+    """Whether the task's function has returned without registering an undo step."""
+    ended: ClaimEnd | None = None
+    """Why the claim ended while its handler was still executing, or None."""
 
     def is_having_effects(self) -> bool:
         """Whether the calling code is part of the handler, and an error in it would make a retry repeat its effects."""
-        if not self.thread or self.ended or self.has_outlived_pool or self.policy is not None:
+        if not self.handler.thread or self.ended or self.has_outlived_pool or self.policy is not None:
             return False
         return self.run is None or not (self.run.stopped or self.run.is_replayed())
 
@@ -307,26 +219,33 @@ class Claim:
 
     def end(self, why: ClaimEnd) -> None:
         """Record that the claim has ended, so that its worker stores no result. Only the first reason is kept."""
-        self.end_reason, self.ended = self.end_reason or why, True
+        self.ended = self.ended or why
 
     def enter(self, executing: set[Claim], began: float) -> None:
         """Record that the handler starts on the calling thread, and add the claim to the pool's `executing` set."""
-        self.thread, self.began, self.moved_at = get_ident(), began, began
-        self.has_handler = True
+        self.handler.enter(began)
         executing.add(self)
 
     def leave(self, executing: set[Claim]) -> None:
-        """Record that the handler has ended, and remove the claim from the pool's `executing` set.
-
-        This also drops the steps and asyncio tasks, which refer back to the claim. With those reference
-        cycles, only the garbage collector could free the claim.
-        """
+        """Record that the handler has ended, and remove the claim from the pool's `executing` set."""
         executing.discard(self)
-        self.thread, self.async_task, self.driver, self.listening = 0, None, None, None
-        self.steps.clear()
-        self.cache = None
+        self.handler.leave()
+        if self.engine_calls.cache is not None:
+            self.engine_calls.forget_steps()
         if self.at_end is not None and self.run is None:
             self.let_go()
+
+    def note_deadline(self, deadline_at: str) -> None:
+        """Record the deadline that was stored for a task which had been spawned without it."""
+        self.deadline_at = deadline_at
+
+    def note_nothing_owed(self) -> None:
+        """Record that the task's function has returned without registering an undo step."""
+        self.owes_nothing = True
+
+    def note_renewal(self, renew_at: str) -> None:
+        """Record that storing a step has renewed the lease, and when the next renewal is due."""
+        self.renew_at = renew_at
 
     def let_go(self) -> None:
         """Call `at_end` once, so that the run drops its references to the application's objects.
@@ -336,38 +255,6 @@ class Claim:
         at_end, self.at_end = self.at_end, None
         if at_end is not None:
             at_end()
-
-    def knows_unused(self, step: str, version: int) -> bool:
-        """Return whether the step cache is still valid and shows that `step` has not been used."""
-        cache = self.cache
-        return (
-            cache is not None
-            and version == cache.version
-            and step not in cache.steps
-            and monotonic() < cache.until
-        )
-
-    def cache_steps(self, steps: Iterable[str], *, version: int, last_kept: object) -> None:
-        """Cache the used steps that a read has found, unless a step result was stored since the read began."""
-        if self.may_cache and last_kept is self.last_kept:
-            self.cache = StepCache(set(steps), version, monotonic() + CACHE_SECONDS)
-        # Check again instead of holding a lock, because a process forked at this moment would inherit the
-        # held lock.
-        if last_kept is not self.last_kept:
-            self.cache = None
-
-    def add_step(self, step: str, *, version: int) -> None:
-        """Add a stored step to the cache, and extend the cache's life, since the write proved the claim valid."""
-        self.last_kept = object()
-        cache = self.cache
-        if cache is not None:
-            cache.steps.add(step)
-            if version == cache.version:
-                cache.until = monotonic() + CACHE_SECONDS
-
-    def forget_steps(self) -> None:
-        """Discard the step cache, so that the next step reads the store."""
-        self.cache = None
 
     def result_of(
         self,
@@ -387,7 +274,7 @@ class Claim:
         `began` is the engine's stopwatch time at which the step's function was called, or None if it is unknown.
         `code` and `role` are those of the step's `Provenance`.
         """
-        self.moved_at = now = database.stopwatch()
+        self.handler.note_move(now := database.stopwatch())
         took = None if began is None else round((now - began) * 1e6)
         if self.lease_seconds is not None and not self.renew_at:
             self.renew_at = next_renewal(self.expires_at, self.lease_seconds)
@@ -402,6 +289,10 @@ class Claim:
             database.may_lose_commits and not database.in_transaction()
         ):  # An open transaction may be rolled back.
             self.stored.update(dict.fromkeys(steps))
+
+    def forget_stored(self, step: str) -> None:
+        """Take back `note_stored` for a step whose outcome is deleted on purpose."""
+        self.stored.pop(step, None)
 
 
 _claims: Final[dict[tuple[str, int | None], ref[Claim]]] = {}
@@ -428,11 +319,14 @@ def register_claim(task: ClaimedTask, row: ClaimRow, version: int) -> None:
 
     `version` is the claims version from before its commit.
     """
+    cache = StepCache(set(), version, monotonic() + CACHE_SECONDS) if row.fresh else None
+    settings = TaskSettings(
+        row.undoes, row.by_name, row.meta, row.has_refusals, row.scheduled_for, row.defaults, row.limit_count
+    )
+    is_fresh = row.fresh and not row.ending  # Undo steps may be recorded without any other history.
     claim = Claim(
-        row.lease_seconds, row.expires_at, row.deadline_at, row.ending,
-        row.fresh and not row.ending,  # Undo steps may be recorded without any other history.
-        row.undoes, row.by_name, row.meta, row.has_refusals, row.scheduled_for, row.defaults, row.limit_count,
-        StepCache(set(), version, monotonic() + CACHE_SECONDS) if row.fresh else None, has_called=False,
+        row.lease_seconds, row.expires_at, row.deadline_at, row.ending, is_fresh, settings, EngineCalls(cache),
+        has_called=False,
     )  # fmt: skip
     # The callbacks are not Python code, in which a Ctrl-C would be swallowed.
     key = row.run_id, row.claim_token
@@ -458,9 +352,8 @@ def leave_for_next_handler(claim: Claim) -> None:
     """
     task = claim.task
     spare = Claim(
-        claim.lease_seconds, claim.expires_at, claim.deadline_at, claim.ending, undoes=claim.undoes,
-        by_name=claim.by_name, meta=claim.meta, has_refusals=claim.has_refusals, scheduled_for=claim.scheduled_for,
-        defaults=claim.defaults, limit_count=claim.limit_count, has_called=claim.has_called, stored=claim.stored,
+        claim.lease_seconds, claim.expires_at, claim.deadline_at, claim.ending, settings=claim.settings,
+        has_called=claim.has_called, stored=claim.stored,
     )  # fmt: skip
     key = task.run_id, task.claim_token
     _claims[key] = ref(spare, partial(_claims.pop, key))
@@ -505,7 +398,7 @@ def stop_if_cut_off() -> None:
     if (claim := current.get()) is not None and claim.is_cut_off():
         if claim.run is not None and not claim.run.is_released:
             raise claim.run.pause()
-        if claim.run is None and claim.thread and not claim.has_called:
+        if claim.run is None and claim.handler.thread and not claim.has_called:
             raise SystemExit(CUT_OFF)  # A plain handler has no run to pause.
 
 

@@ -75,7 +75,7 @@ def checkpoint(
         holder, claim = _holder(database, task_id, owner_run_id, claim_token)
         began = None
         if claim is not None:
-            began = claim.moved_at = database.stopwatch()
+            began = claim.handler.moved_at = database.stopwatch()
         found = _find(database, task_id, step_name, holder, claim)
         if found is not None:
             _note_return(task_id, step_name)
@@ -84,10 +84,10 @@ def checkpoint(
             value = fn()
         else:
             try:
-                claim.in_checkpoint = step_name
+                claim.engine_calls.in_checkpoint = step_name
                 value = fn()
             finally:
-                claim.in_checkpoint = ""
+                claim.engine_calls.in_checkpoint = ""
             if claim.process_is_exiting and claim.is_cut_off():
                 raise SystemExit(CUT_OFF)
         text = encode(value, f"the result of step {step_name!r} of task {task_id}")
@@ -146,7 +146,7 @@ def wait(
 def suspend(database: Backend, run_id: str, task_id: str) -> NoReturn:
     """End the handler of a run that has been parked."""
     if (claim := claim_on(database, run_id)) is not None:
-        claim.signalled = True
+        claim.engine_calls.signalled = True
     raise WorkflowSuspended(task_id)
 
 
@@ -213,7 +213,7 @@ def _find(
     """
     version = claims_version.value
     # The step cache lacks the uncommitted changes of this thread's open transaction.
-    cached = None if database.in_transaction() else claim
+    cached = None if claim is None or database.in_transaction() else claim.engine_calls
     if cached is not None and cached.knows_unused(step, version):
         return None
     last_kept = None if cached is None else cached.last_kept
@@ -233,7 +233,7 @@ def _keep_with_retries(database: Backend, claim: Claim, result: Result) -> Store
         return _keep(database, claim, result)
     except StoreError as error:
         if (
-            not ((result.cached or claim.has_handler) and may_be_temporary(error))
+            not ((result.cached or claim.handler.has_begun()) and may_be_temporary(error))
             or database.in_transaction()
         ):
             raise
@@ -249,15 +249,15 @@ def _keep(database: Backend, claim: Claim, result: Result) -> Stored:
     except BaseException:
         # The result may be stored despite the error (Ctrl-C after the commit, or a disk failure during it), so
         # the cache is unreliable.
-        claim.forget_steps()
+        claim.engine_calls.forget_steps()
         raise
     if isinstance(kept, LeaseLost):
         raise kept
     # Do not remember a lease renewal in this thread's open transaction, which may still be rolled back.
     if kept.renew_at and kept.renew_at != claim.renew_at and not database.in_transaction():
-        claim.renew_at = kept.renew_at
+        claim.note_renewal(kept.renew_at)
     if result.cached:
-        claim.add_step(result.step, version=version)
+        claim.engine_calls.add_step(result.step, version=version)
     claim.note_stored(database, (result.step,))
     return kept
 
@@ -274,18 +274,18 @@ def _note_return(task_id: str, step_name: str, event: str | None = None) -> None
     # Skip tasks of a `Dura` (`claim.run` is set), which may retry a step's function within one execution.
     if claim is None or claim.run is not None or claim.task.task_id != task_id:
         return
-    if event is not None and (earlier := claim.returned.get(step_name)) not in (None, event):
+    if event is not None and (earlier := claim.engine_calls.returned.get(step_name)) not in (None, event):
         raise StepConflict(
             f"step {step_name!r} of task {task_id} has waited for event {earlier!r}; it cannot also wait "
             f"for {event!r}. Give each wait and sleep a step name of its own, also in a loop."
         )
-    if step_name in claim.returned and _warned.is_first(claim.task.name):
+    if step_name in claim.engine_calls.returned and _warned.is_first(claim.task.name):
         logger.warning(
             "%s: task %s has used the step name %r twice, so the second call did not run or wait, and got the "
             "result of the first. Give each checkpoint, wait and sleep its own name, also in a loop.",
             *(claim.task.name, task_id, step_name),
         )
-    claim.returned.setdefault(step_name, event)
+    claim.engine_calls.returned.setdefault(step_name, event)
 
 
 def _note_failure(error: BaseException, task_id: str, step_name: str, call: int) -> None:

@@ -112,7 +112,8 @@ class RunWatch:
         live, waits = self._engine.database.read_without_snapshot(read)
         unwanted = [task for task in tasks if not _may_go_on(task, live)]
         for task in unwanted:
-            find_claim(task.run_id, task.claim_token).is_unwanted = True
+            if driver := find_claim(task.run_id, task.claim_token).handler.driver:
+                driver.is_unwanted = True
         self._async_runs.interrupt(unwanted)
         for task_id in {task_id for task_id, step in waits if step in listening[task_id].steps}:
             listening[task_id].notify()

@@ -116,7 +116,7 @@ def note_line(claim: Claim, record: logging.LogRecord) -> None:
         line = _formatted(record)
     except Exception:  # noqa: BLE001 - the application's handlers report a record that cannot be formatted
         return
-    claim.logged_at = claim.database.stopwatch()
+    claim.handler.logged_at = claim.database.stopwatch()
     with _lock:
         _journal(claim).lines.append(_encodable(line[:_MAX_LINE_CHARS]))
 
@@ -211,7 +211,7 @@ def _write(engine: DurableEngine, taken: list[Journal]) -> None:
         left = [
             Journal(each.claim, each.activity)
             for each in taken
-            if each.activity is not None and each.claim.thread
+            if each.activity is not None and each.claim.handler.thread
         ]
     for journal in left:
         _put_back(journal)

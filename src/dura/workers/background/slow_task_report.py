@@ -16,9 +16,10 @@ from typing import Any, Final
 from dura.base.clock import add_seconds
 from dura.base.log import Once, logger_of
 from dura.db.backend import PATIENCE
-from dura.store.claims.claim import Claim, ExecutingStep
+from dura.store.claims.claim import Claim
 from dura.store.claims.crash_blame import stack_requests
 from dura.store.claims.pool_registry import StaleThread, ended_claims, report_stale
+from dura.store.claims.running_handler import ExecutingStep
 from dura.workers.background.progress_and_log_buffer import note_activity
 from dura.workers.background.read_stack import STACK_SECONDS, next_stack_age, sleep_of, stack_of
 from dura.workers.pool_state import PoolState
@@ -101,9 +102,10 @@ class Activity:
             self._pool_state.heartbeat,
         )
         self._turned_at, slow = self._database.stopwatch(), claims & self._runs.keys()
-        # A finished step shows that its worker is not stuck. Async runs have no `abandon`, and show nothing: they
-        # continue even if all workers hang.
-        if heartbeat is not None and any(each.abandon and each.moved_at > since for each in claims):
+        # A finished step shows that its worker is not stuck. Async runs show nothing: they continue even if all
+        # workers hang.
+        on_threads = (each.handler for each in claims if each.handler.driver is None)
+        if heartbeat is not None and any(each.thread and each.moved_at > since for each in on_threads):
             heartbeat.beat()
         for claim, run in self._runs.items():
             # Nobody reads the activity of a run that has ended, but a stack is large enough to be worth a write.
@@ -155,7 +157,7 @@ class Activity:
                 if executing is not None:
                     step.stored["attempt"], step.stored["attempts"] = executing.count()
                     step.stored["first_name"] = executing.first_name()
-            logged_at = claim.logged_at or 0.0
+            logged_at = claim.handler.logged_at or 0.0
             if logged_at > began + step.logged_age and age - step.logged_age >= _LOGGED_SECONDS:
                 step.logged_age, step.stored["logged_at"] = age, add_seconds(now, logged_at - elapsed)
                 has_news = True
@@ -167,7 +169,7 @@ class Activity:
                 if request is not None or stack != step.stored.get("stack"):
                     # Date the stack no earlier than the request, since the requester's clock may be ahead.
                     step.stored |= {"stack": stack, "stack_at": max(now, request or "")}
-                    sleeps = sleep_of(claim.async_task if executing is None else executing.async_task)
+                    sleeps = sleep_of(claim.handler.async_task if executing is None else executing.async_task)
                     if sleeps != step.stored.get("sleeps"):
                         step.stored["sleeps"] = sleeps
         run.answered = request or run.answered
@@ -176,12 +178,12 @@ class Activity:
     def _stack(self, claim: Claim, step: ExecutingStep | None) -> list[Any]:
         packages = self._pool_state.packages
         if step is None:
-            return stack_of(claim.thread, claim.async_task, packages)
+            return stack_of(claim.handler.thread, claim.handler.async_task, packages)
         stack = stack_of(step.thread, step.async_task, packages)
-        if claim.async_task is None or any(frame.own for frame in stack):
+        if claim.handler.async_task is None or any(frame.own for frame in stack):
             return stack
         # The step runs a library's function, so the application's only frame is the one that awaits the step.
-        return stack_of(claim.thread, claim.async_task, packages) + stack
+        return stack_of(claim.handler.thread, claim.handler.async_task, packages) + stack
 
     def _report_stale_threads(self, slow: set[Claim]) -> None:
         """Record the threads that have lost their claims, or have since left those runs."""
@@ -196,13 +198,13 @@ class Activity:
             watched[claim]: StaleThread(left_run=claim.task.run_id) for claim in stale - on_workers.keys()
         }
         for claim in (stale & on_workers.keys()) - self._stale:
-            steps = (name for name, step in claim.steps.copy().items() if not step.has_returned)
+            steps = (name for name, step in claim.handler.steps.copy().items() if not step.has_returned)
             entries[watched[claim]] = StaleThread(
                 task_id=claim.task.task_id,
                 task_name=claim.task.name,
                 was_taken=int(was_taken[id(claim.task)]),
-                step_name=next(steps, claim.in_checkpoint),
-                stack=json.dumps(stack_of(claim.thread, None, self._pool_state.packages)),
+                step_name=next(steps, claim.engine_calls.in_checkpoint),
+                stack=json.dumps(stack_of(claim.handler.thread, None, self._pool_state.packages)),
             )
         if entries:
             self._database.write(partial(report_stale, threads=entries), patience=PATIENCE)
@@ -220,7 +222,9 @@ class Activity:
             seconds = now - (run.stopped_at or now)
             if seconds >= _MAX_STOPPING_SECONDS and self._warned.is_first(claim.task.name):
                 own = [
-                    frame for frame in stack_of(claim.thread, None, self._pool_state.packages) if frame.own
+                    frame
+                    for frame in stack_of(claim.handler.thread, None, self._pool_state.packages)
+                    if frame.own
                 ]
                 logger.warning(
                     "%s: dura stopped task %s %d seconds ago, but its function still holds a worker%s. If it "
@@ -232,9 +236,9 @@ class Activity:
 
 
 def _executing(claim: Claim) -> dict[_Key, ExecutingStep | None]:
-    steps = claim.steps.copy().items()
+    steps = claim.handler.steps.copy().items()
     found = {(step.began, name): step for name, step in steps if not (step.has_returned or step.is_abandoned)}
-    return {**found} or {(claim.moved_at, claim.in_checkpoint): None}
+    return {**found} or {(claim.handler.moved_at, claim.engine_calls.in_checkpoint): None}
 
 
 def _slow(
@@ -254,7 +258,7 @@ def _is_stopping(claim: Claim) -> bool:
     """Whether a sync function has been told to stop, and neither a step nor a final hook explains its delay."""
     run = claim.run
     return (
-        claim.async_task is None
-        and (claim.signalled if run is None else run.stopped and not run.is_released)
-        and all(step.has_returned for step in claim.steps.copy().values())
+        claim.handler.async_task is None
+        and (claim.engine_calls.signalled if run is None else run.stopped and not run.is_released)
+        and all(step.has_returned for step in claim.handler.steps.copy().values())
     )

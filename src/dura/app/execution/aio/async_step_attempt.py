@@ -244,14 +244,15 @@ def _ends_program(error: BaseException) -> bool:
     For Ctrl-C, this function also raises the exception again on the loop.
     """
     claim = current.get()
-    if claim is None or claim.driver is None or not is_on_borrowed_loop():
+    driver = None if claim is None else claim.handler.driver
+    if driver is None or not is_on_borrowed_loop():
         return False
     if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
-        if not claim.driver.cancelling():
-            claim.driver.cancel()
-            claim.driver.get_loop().call_soon(_raise, error, context=Context())
+        if not driver.task.cancelling():
+            driver.task.cancel()
+            driver.task.get_loop().call_soon(_raise, error, context=Context())
         return True
-    return isinstance(error, asyncio.CancelledError) and claim.driver.cancelling() > 0
+    return isinstance(error, asyncio.CancelledError) and driver.task.cancelling() > 0
 
 
 def _raise(error: BaseException) -> None:

@@ -47,7 +47,7 @@ from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
 from dura.errors import GiveUp
 from dura.records.step_outcomes import CANCELLED, TIMED_OUT, Entry, Stored
-from dura.store.claims.claim import Listening
+from dura.store.claims.running_handler import Listening
 from dura.store.steps.checkpoints import keep_all
 from dura.store.steps.task_history import outcomes_of
 from dura.store.waits.waits import ENDS_BY_TIME, Look, Wait
@@ -367,12 +367,13 @@ class Work:
         The request lasts until the next `check_waits`. A run with more than `_FEW_WAITS` waits makes no
         request.
         """
-        claim = self._run.claim
+        if (driver := self._run.claim.handler.driver) is None:
+            return
         if 0 < len(self.waiting) <= _FEW_WAITS:
             notify = partial(self._activity.loop.call_soon_threadsafe, self._request_check)
-            claim.listening = Listening(frozenset(self._watched()), notify)
+            driver.listen(Listening(frozenset(self._watched()), notify))
         else:
-            claim.listening = None
+            driver.listen(None)
 
     def _request_check(self) -> None:
         self._look_at = 0.0
@@ -409,7 +410,8 @@ class Work:
 
     async def _check(self, calls: dict[str, OpenCall], *, parks: bool | None) -> bool:
         run, activity, began = self._run, self._activity, monotonic()
-        run.claim.listening = None
+        if run.claim.handler.driver is not None:
+            run.claim.handler.driver.listen(None)
         waits = [call.wait for call in calls.values() if call.wait is not None] + [
             run.wanted(
                 name, SLEEP, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True

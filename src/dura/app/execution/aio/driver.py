@@ -88,7 +88,7 @@ class AsyncRun:
         main: asyncio.Task[R] = Host(
             without_exit(function, args, self._wake), loop=self._activity.loop, context=variables
         )
-        run.claim.async_task = main
+        run.claim.handler.note_async_task(main)
         try:
             if run.replay.phase is WORKING:
                 await self._woken()  # The run has nothing to do until the function asks for something.

@@ -237,7 +237,7 @@ class Calls:
         Normally `task` runs them itself. Once it is done, the function's main asyncio task takes them over.
         """
         caller = asyncio.current_task()
-        return task is caller or (task.done() and caller is self._run.claim.async_task)
+        return task is caller or (task.done() and caller is self._run.claim.handler.async_task)
 
     async def skipped(self, name: str) -> None:
         """Wait until the run skips the call `name` instead of executing it.
@@ -378,7 +378,7 @@ class Calls:
         run, activity, host = self._run, self.activity, call.host
         if activity.has_branches or activity.closed or len(self.open) > 1 or self.spawning or call.cancelled:
             return False
-        if host is None or host is not run.claim.async_task or host.cancelling():
+        if host is None or host is not run.claim.handler.async_task or host.cancelling():
             return False
         if (
             run.replay.phase is not WORKING

@@ -4,7 +4,6 @@ import os
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from threading import get_ident
 from time import monotonic
 from typing import Final, cast
 
@@ -108,14 +107,14 @@ def _check(run: Execution, attempt: Attempt | None) -> None:
         if run.stopped:
             raise Stop
         _check_claim(run, _Work.ORDINARY)
-    elif run.claim.end_reason not in (ClaimEnd.PARKED, ClaimEnd.DEFERRED):
+    elif run.claim.ended not in (ClaimEnd.PARKED, ClaimEnd.DEFERRED):
         _check_body(run)
 
 
 def _reason(run: Execution, attempt: Attempt | None, cause: BaseException | None) -> WorkStopped:
     if run.has_overrun or (attempt is not None and attempt.is_overdue()):
         return WorkTimedOut()
-    is_on_loop = run.claim.driver is not None and run.claim.thread == get_ident()
+    is_on_loop = run.claim.handler.is_on_loop()
     is_cancelled = isinstance(cause, TaskCancelledError) or (not is_on_loop and run.is_cancelled())
     return WorkCancelled() if is_cancelled else WorkStopped()
 
@@ -126,9 +125,9 @@ def _check_handler(claim: Claim) -> None:
     A takeover does not stop the handler. Nothing renews a handler's lease, so a long step would never finish.
     """
     task, began = claim.task, monotonic()
-    if not claim.thread or claim.ended or task.claim_token is None:
+    if not claim.handler.thread or claim.ended or task.claim_token is None:
         return  # The handler has returned, or has ended its own run and is only tidying up.
-    if began < claim.check_at or os.getpid() != claim.pid:
+    if began < claim.engine_calls.check_at or os.getpid() != claim.pid:
         return
     database = claim.database
     holder = checkpoints.Holder(task.run_id, task.claim_token, undoing=True)
@@ -138,7 +137,7 @@ def _check_handler(claim: Claim) -> None:
     except NO_LONGER_HELD as error:
         # The claim is not ended, so that the worker still frees the task's limit slot.
         raise (WorkCancelled if isinstance(error, TaskCancelledError) else WorkStopped) from error
-    claim.check_at = began + max(_READ_SECONDS, 10 * (monotonic() - began))
+    claim.engine_calls.note_check(_next_read(began))
 
 
 class _Work(Enum):
@@ -189,8 +188,8 @@ def _check_claim(run: Execution, work: _Work) -> None:
 
     `work` says what kind of code is executing, because a cancellation does not stop every kind.
     """
-    claim = run.claim
-    if claim.driver is not None and claim.thread == get_ident() and not claim.is_unwanted:
+    driver = run.claim.handler.driver
+    if driver is not None and not driver.is_unwanted and run.claim.handler.is_on_loop():
         return  # The event loop must not wait for the store, and the pool watches the claims of async runs anyway.
     checked: dict[_Work, tuple[int, float]] = run.parts.setdefault(_Work, {})
     version, began = claims_version.value, monotonic()
@@ -207,8 +206,13 @@ def _check_claim(run: Execution, work: _Work) -> None:
             run.is_unwinding = True
             raise Stop from error
         raise run.lose(error) from error
+    checked[work] = version, _next_read(began)
+
+
+def _next_read(began: float) -> float:
+    """Return when the store may be read again, after a read that began at this monotonic time has ended."""
     # The interval grows so that a slow or unreachable server takes at most a tenth of the function's time.
-    checked[work] = version, began + max(_READ_SECONDS, 10 * (monotonic() - began))
+    return began + max(_READ_SECONDS, 10 * (monotonic() - began))
 
 
 def _require_wanted(connection: Connection, run: Execution, work: _Work) -> _Work:

@@ -197,8 +197,8 @@ def end_hung_run(run: Execution, end: Callable[[], None]) -> None:
     finally:
         run.stop()
         claim.end(ClaimEnd.LOST)
-        if claim.abandon is not None:
-            claim.abandon()
+        if claim.pool is not None:
+            claim.pool.abandon(claim.task)
         django_connections.close()
         run.engine.close()
 

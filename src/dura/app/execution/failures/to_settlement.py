@@ -58,8 +58,9 @@ def note_function_left(run: Execution) -> None:
     if run.stopped:
         raise Stop
     run.has_returned_or_restarted = True
-    if run.definition.takes_context and not (run.needs_replay or run.has_unseen):
-        run.claim.owes_nothing = run.claim.fresh or _found_no_undos(run)
+    may_owe_nothing = run.definition.takes_context and not (run.needs_replay or run.has_unseen)
+    if may_owe_nothing and (run.claim.fresh or _found_no_undos(run)):
+        run.claim.note_nothing_owed()
     if run.refused:
         report_refused(run)
 

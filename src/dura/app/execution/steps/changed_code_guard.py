@@ -273,7 +273,7 @@ class NewSteps:
         def is_inside_function(frame: FrameType) -> bool:
             return frame.f_code is not own.code and frame.f_globals.get("__name__") not in _HANDLERS
 
-        stacks = _calling_stacks(self._run.claim.async_task)
+        stacks = _calling_stacks(self._run.claim.handler.async_task)
         frames = (frame for stack in stacks for frame in takewhile(is_inside_function, stack))
         return any(own.has(frame) and frame.f_code not in covered for frame in frames)
 

@@ -231,7 +231,7 @@ def postpone(
             once_steps.clear(tx, run.held(tx), step.names)
         return step_attempts.postpone(tx, run.holder, name, counted, delay, reason, allowed, call, form)
 
-    run.claim.moved_at = database.stopwatch()
+    run.claim.handler.note_move(database.stopwatch())
     stored = run.retry_during_outage(name, partial(database.write, operation))
     run.replay.record_attempts(name, stored)
     return stored.due_at or database.now()

@@ -21,7 +21,7 @@ from dura.db.transaction import Transaction, claims_version
 from dura.errors import LeaseLost, NotStorable, StoreError, TaskCancelledError
 from dura.records.step_outcomes import CANCELLED, CallKind, Entry, Mark, Provenance, Stored
 from dura.store.claims import fencing
-from dura.store.claims.claim import CACHE_SECONDS
+from dura.store.claims.engine_calls import CACHE_SECONDS
 from dura.store.claims.fencing import NO_LONGER_HELD
 from dura.store.claims.leases import renew_lease
 from dura.store.claims.outage_retry import LastingError, may_recur
@@ -130,7 +130,7 @@ def plain_result(run: Execution, step: str, outcome: Stored | None, was: str | N
     ):
         return None
     began = code = role = None
-    if (call := claim.steps.get(step)) is not None and not call.is_poll:
+    if (call := claim.handler.steps.get(step)) is not None and not call.is_poll:
         began, code, role = call.began, run.definition.step_checksums.of(step), call.step.role
     result = claim.result_of(run.database, run.task_id, run.holder, step, outcome.value, began, code, role)
     if step in run.sends:
@@ -152,8 +152,9 @@ def note_saved(run: Execution, result: Result, outcome: Stored, kept: object, ve
     if not isinstance(kept, Stored) or kept.value is not result.value:
         return False
     database, claim = run.database, run.claim
-    claim.renew_at = kept.renew_at or claim.renew_at
-    run.claim.steps.pop(result.step, None)
+    if kept.renew_at:
+        claim.note_renewal(kept.renew_at)
+    run.claim.handler.note_outcome(result.step)
     run.replay.record(result.step, outcome)
     if database.may_lose_commits:
         claim.note_stored(database, (result.step,))
@@ -188,7 +189,7 @@ def save_outcomes(run: Execution, entries: Sequence[Entry]) -> dict[str, Stored]
             record_lost_result(run, step, refusal)
             run.pause()
             return {}
-        call = run.claim.steps.get(entry.step)
+        call = run.claim.handler.steps.get(entry.step)
         run.last_calls[entry.step] = (
             failed_call(run, entry.step, entry.was or entry.step, refusal),
             None if call is None else call.result_form(),
@@ -263,7 +264,7 @@ def save_with_changes(
 def forget_outcome(run: Execution, step: str) -> None:
     """Delete the stored outcome of a step."""
     run.change(checkpoint_rows.forget, step)
-    run.claim.stored.pop(step, None)
+    run.claim.forget_stored(step)
 
 
 @ends_run
@@ -305,7 +306,7 @@ def record_declined(run: Execution, step: StepCall) -> None:
 @ends_run
 def failed_call(run: Execution, step: str, first_name: str, error: BaseException) -> step_attempts.Failure:
     """Return the record of a step call that has just failed: its attempt number, start, end and error."""
-    database, call = run.database, run.claim.steps.get(step)
+    database, call = run.database, run.claim.handler.steps.get(step)
     ended = database.stopwatch()
     began, number = (ended, 1) if call is None else (min(call.began, ended), call.count()[0])
     # On PostgreSQL, reading the time is a query. It is retried, so that an outage does not leave the
@@ -384,7 +385,7 @@ def _durations(run: Execution, steps: Iterable[str]) -> dict[str, int]:
 
     Polls are left out, as they count as waits.
     """
-    now, calls = run.database.stopwatch(), run.claim.steps
+    now, calls = run.database.stopwatch(), run.claim.handler.steps
     return {
         step: round((now - call.began) * 1e6)
         for step in steps
@@ -395,7 +396,7 @@ def _durations(run: Execution, steps: Iterable[str]) -> dict[str, int]:
 def _provenances(run: Execution, entries: Sequence[Entry]) -> dict[str, Provenance | None]:
     found = {}
     for step, _, _ in entries:
-        if (call := run.claim.steps.get(step)) is not None:
+        if (call := run.claim.handler.steps.get(step)) is not None:
             found[step] = call.provenance()
         elif (resolved := run.doubted.get(step)) is not None:  # An operator has said what its result was.
             found[step] = Provenance(run.definition.step_checksums.of(step), resolved[0].role)
@@ -406,5 +407,5 @@ def _call_of(run: Execution, step: str) -> StepCall | None:
     """Return the call whose result is being stored, or None if the step is one of dura's own."""
     if (resolved := run.doubted.get(step)) is not None:
         return resolved[0]
-    call = run.claim.steps.get(step)
+    call = run.claim.handler.steps.get(step)
     return None if call is None else cast("StepCall", call.step)

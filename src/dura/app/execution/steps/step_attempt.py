@@ -321,7 +321,7 @@ class Attempt:
         self.began = run.database.stopwatch()
         self.thread = get_ident()
         self.is_poll = step.poll is not None
-        run.claim.steps[step.name] = self
+        run.claim.handler.note_step(step.name, self)
         if step.timeout is not None:
             self._announce(step.timeout)
         if "sqlalchemy" in sys.modules:

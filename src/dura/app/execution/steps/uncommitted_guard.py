@@ -36,7 +36,7 @@ _WRITE: Final = re.compile(
 
 def refuse_inside_atomic(run: Execution, step: StepCall) -> None:
     """Leave the task to corrected code if its function calls a step inside Django's `atomic`."""
-    is_inside = run.loop is None and atomic_depth() > run.claim.outer_atomics
+    is_inside = run.loop is None and atomic_depth() > run.claim.handler.outer_atomics
     # A send is stored as a step too, but writes only to the store.
     if is_inside and NewMessage not in map(type, step.args):
         raise run.leave_to_others(
