@@ -387,7 +387,7 @@ def test_a_branch_that_awaits_a_thread_is_neither_parked_nor_overtaken(app, sand
 
 
 def test_a_stop_does_not_park_a_task_whose_branch_awaits_a_thread(real, done, monkeypatch):
-    monkeypatch.setattr("dura.app.execution.aio.pending_calls._REQUEST_SECONDS", 600)  # For a slow machine.
+    monkeypatch.setattr("dura.app.execution.aio.timers._REQUEST_SECONDS", 600)  # For a slow machine.
     began, may_return = threading.Event(), threading.Event()
 
     def look_up():

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from dura import AsyncContext, Dura
-from dura.app.execution.aio import async_step_attempt
-from dura.app.execution.steps import save_outcome
+from dura.app.execution import store_access
+from dura.app.execution.steps.steps import Steps
 from dura.store.steps import checkpoints
 from dura.workers.aio import async_store_calls
 from dura.workers.aio.async_runs import Succession
@@ -175,13 +175,13 @@ def test_a_run_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(app, monk
 @both_kinds
 def test_no_read_precedes_a_step_that_follows_a_commit(app, kind, monkeypatch):
     looked, look, now = [], checkpoints.check_and_read_outcome, [1e12]
-    monkeypatch.setattr(save_outcome, "monotonic", lambda: now[0])
+    monkeypatch.setattr(store_access, "monotonic", lambda: now[0])
     monkeypatch.setattr(
         checkpoints,
         "check_and_read_outcome",
         lambda *args, **how: looked.append(how["step"]) or look(*args, **how),
     )
-    monkeypatch.setattr(save_outcome.claims_version, "value", _Unchanging())
+    monkeypatch.setattr(store_access.claims_version, "value", _Unchanging())
 
     def take_long() -> None:
         now[0] += 10
@@ -200,12 +200,10 @@ def test_no_read_precedes_a_step_that_follows_a_commit(app, kind, monkeypatch):
 
 
 def test_async_runs_share_the_read_that_finds_a_cancellation_between_steps(app, path, monkeypatch):
-    sizes, confirm, now, done = [], save_outcome.confirm_claims, [1e12], []
-    monkeypatch.setattr(save_outcome, "monotonic", lambda: now[0])
-    monkeypatch.setattr(
-        async_step_attempt, "confirm_claims", lambda runs: sizes.append(len(runs)) or confirm(runs)
-    )
-    monkeypatch.setattr(save_outcome.claims_version, "value", _Unchanging())
+    sizes, confirm, now, done = [], Steps.confirm_claims, [1e12], []
+    monkeypatch.setattr(store_access, "monotonic", lambda: now[0])
+    monkeypatch.setattr(Steps, "confirm_claims", lambda runs: sizes.append(len(runs)) or confirm(runs))
+    monkeypatch.setattr(store_access.claims_version, "value", _Unchanging())
     monkeypatch.setattr(RunWatch, "turn", lambda _: None)
     arrived, all_arrived = [], asyncio.Event()
 

@@ -11,6 +11,7 @@ import pytest
 from dura import AsyncContext, Context, Step, StepFailed, StoreBusy, TaskFailed
 from dura.app.execution.failures import timeouts
 from dura.app.execution.failures.undo_steps import Undoing
+from dura.app.execution.steps import abandoned_calls
 from dura.store.claims import settle_and_claim
 from dura.store.claims.claim import current
 from support.processes.waiting import wait_until
@@ -183,15 +184,15 @@ def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, 
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_the_step_of_on_exit_waits_for_a_step_that_has_timed_out(real, release, done, monkeypatch, is_async):
-    look, step = timeouts.abandoned_steps, Step("use", attempts=1, timeout=0.01)
+    look, step = abandoned_calls.abandoned_steps, Step("use", attempts=1, timeout=0.01)
 
     def release_at_the_first_look(run):
         found = look(run)
         release.set()
         return found
 
-    monkeypatch.setattr(timeouts, "abandoned_steps", release_at_the_first_look)
-    monkeypatch.setattr("dura.app.execution.failures.timeouts.ABANDONED_SECONDS", 60)
+    monkeypatch.setattr(abandoned_calls, "abandoned_steps", release_at_the_first_look)
+    monkeypatch.setattr("dura.app.execution.steps.abandoned_calls.ABANDONED_SECONDS", 60)
 
     def use() -> None:
         release.wait()
@@ -220,7 +221,7 @@ def test_ended_is_called_although_the_pool_interrupts_a_run_that_has_just_ended_
 
     def end_and_wait_for_the_interruption(undoing):
         end(undoing)
-        wait_until(undoing._run.claim.driver.cancelling)
+        wait_until(undoing._run.claim.handler.driver.task.cancelling)
         done.append("interrupted")
 
     monkeypatch.setattr(Undoing, "end", end_and_wait_for_the_interruption)

@@ -130,7 +130,9 @@ def test_function_that_returns_after_its_cancellation_is_not_replayed(real, kind
         done.append("began")
         wait_until(cancelled.is_set)
         if kind == "async" and len(done) == 1:
-            wait_until(lambda: current.get().is_unwanted)  # The pool is about to interrupt the run.
+            wait_until(
+                lambda: current.get().handler.driver.is_unwanted
+            )  # The pool is about to interrupt the run.
         raise_if_cancelled()
         done.append("finished")
 

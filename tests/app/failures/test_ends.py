@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from dura import AsyncContext, Context, GiveUp
-from dura.app.execution.execution import StopKind
+from dura.app.execution.lifecycle import StopKind
 from dura.app.replay.replay import Stop
 from dura.errors import Unfit
 from dura.store.claims.claim import claim_of, current
@@ -17,11 +17,11 @@ from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import rows
 
 ENDS = {
-    StopKind.WRITTEN: lambda end, why: end.stop(),
-    StopKind.RESUME: lambda end, why: end.pause(),
-    StopKind.DEFER: lambda end, why: end.leave_to_others(Unfit(why)),
-    StopKind.RETRY: lambda end, why: end.fail_attempt(OSError(why), attempts=5),
-    StopKind.FAIL: lambda end, why: end.fail_for_good(OSError(why)),
+    StopKind.WRITTEN: lambda end, why: end.lifecycle.stop(),
+    StopKind.RESUME: lambda end, why: end.lifecycle.pause(),
+    StopKind.DEFER: lambda end, why: end.lifecycle.leave_to_others(Unfit(why)),
+    StopKind.RETRY: lambda end, why: end.failures.fail_attempt(OSError(why), attempts=5),
+    StopKind.FAIL: lambda end, why: end.failures.fail_for_good(OSError(why)),
 }
 
 
@@ -42,14 +42,16 @@ def execute(app, ending, *, asks=True):
     variables.run(current.set, claim)
     settlement = variables.run(app.handlers()["order"], app.engine, claim.task)
     [(unfit,)] = rows(app.engine.db_path, "SELECT unfit FROM runs")
-    return settlement, bool(unfit), ends[0].error
+    return settlement, bool(unfit), ends[0].failures.error
 
 
 @pytest.mark.parametrize("facts", list(product([False, True], repeat=3)), ids=str)
 def test_three_facts_decide_whether_a_task_fails_asks_or_undoes(app, facts):
     owes, on_purpose, may_ask = facts
     settlement, _, _ = execute(
-        app, lambda run: run.fail_for_good(OSError(), undone=not owes, on_purpose=on_purpose), asks=may_ask
+        app,
+        lambda run: run.failures.fail_for_good(OSError(), undone=not owes, on_purpose=on_purpose),
+        asks=may_ask,
     )
     assert settlement.undone == (not owes)
     assert settlement.asks == (facts == (True, False, True))
@@ -76,7 +78,7 @@ def test_the_first_end_counts(app, caplog, first, second):
 @pytest.mark.parametrize("is_first", [False, True])
 @pytest.mark.parametrize("way", StopKind)
 def test_the_deadline_wins_over_any_other_end(app, way, is_first):
-    calls = [lambda end: ENDS[way](end, "another end"), lambda end: end.fail_late(in_step=True)]
+    calls = [lambda end: ENDS[way](end, "another end"), lambda end: end.failures.fail_late(in_step=True)]
     settlement, is_deferred, error = execute(
         app, lambda end: [call(end) for call in (calls[::-1] if is_first else calls)]
     )

@@ -19,8 +19,8 @@ from dura import (
     TaskFailed,
     current_context,
 )
-from dura.app.calls import received_values
 from dura.app.execution.aio import call_runner
+from dura.app.execution.waits.waits import Waits
 from dura.store.waits import streams, waits
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
@@ -53,13 +53,13 @@ def receiver(app):
 @pytest.fixture
 def interrupted(monkeypatch):
     """The first run that wants to set a message aside ends before it can."""
-    set_aside = received_values.reject_message
+    set_aside = Waits.reject_message
 
-    def fail_once(run, *_):
-        monkeypatch.setattr(received_values, "reject_message", set_aside)
-        raise run.lose(StoreBusy("locked"))
+    def fail_once(waits, *_):
+        monkeypatch.setattr(Waits, "reject_message", set_aside)
+        raise waits._failures.lose(StoreBusy("locked"))
 
-    monkeypatch.setattr(received_values, "reject_message", fail_once)
+    monkeypatch.setattr(Waits, "reject_message", fail_once)
 
 
 @both_kinds

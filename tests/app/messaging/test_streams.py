@@ -81,7 +81,7 @@ def test_half_an_answer_is_withdrawn_when_its_step_begins_again(sandbox, app, ki
         say("half")
         if seen:
             return say("whole")
-        current_context()._run.flush()
+        current_context()._run.store.flush()
         seen.extend(handle.stream(follow=False))
         if how == "error":
             raise ConnectionError

@@ -6,7 +6,7 @@ from contextvars import copy_context
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
-from dura.app.execution.execution import Execution
+from dura.app.execution.calling_code import CallingCode
 from dura.testing import Sandbox
 
 
@@ -85,9 +85,9 @@ def test_a_spawn_is_not_lost_if_the_run_ends_during_the_call(shop, monkeypatch):
         first.spawn()
         sandbox.drain()
         # The call finds the run alive at first, and the store then refuses its claim.
-        answers, is_outlived = [False], Execution.is_outlived
+        answers, is_outlived = [False], CallingCode.is_outlived
         monkeypatch.setattr(
-            Execution, "is_outlived", lambda run: answers.pop() if answers else is_outlived(run)
+            CallingCode, "is_outlived", lambda code: answers.pop() if answers else is_outlived(code)
         )
         shop.notify(1)
         sandbox.drain()

@@ -252,7 +252,7 @@ def test_what_a_task_reports_while_its_journal_is_being_written_is_not_lost(app,
 
     def find_while_a_pool_writes(claim):
         found = find(claim)
-        if claim.thread == threading.get_ident():  # The pool's own thread notes what is slow.
+        if claim.handler.thread == threading.get_ident():  # The pool's own thread notes what is slow.
             writers.append(threading.Thread(target=write_journals, args=(app.engine,)))
             writers[-1].start()
             writers[-1].join(0.2)  # In vain, if it has to wait for this thread.

@@ -256,8 +256,12 @@ class Run:
 
     def saw(self, name: str, value: object) -> object:
         # While a run that has stopped waits for its last steps, its sleeps end without being recorded.
-        is_over = (run := run_in_context()) is not None and run.stopped and not isinstance(value, Exception)
-        if run is not None and run.collects_undos and run.loop is not None:
+        is_over = (
+            (run := run_in_context()) is not None
+            and run.lifecycle.stopped
+            and not isinstance(value, Exception)
+        )
+        if run is not None and run.replay.collects_undos and run.loop is not None:
             self.diverted |= (task := asyncio.current_task()) is not None and task.cancelling() > 0
         if not (self.ended or self.diverted or is_over):
             self.write("saw", name, _plain(value))
@@ -334,7 +338,7 @@ class Run:
 
     def publishing(self, name: str) -> str:
         run = run_in_context()
-        if not (self.ended or run is None or run.stopped or run.collects_undos):
+        if not (self.ended or run is None or run.lifecycle.stopped or run.replay.collects_undos):
             self.write("publish", "", self.item(name))
         return self.item(name)
 

@@ -13,7 +13,7 @@ from textwrap import indent
 import pytest
 
 from dura import AsyncContext, Dura
-from dura.app.execution.execution import current_attempt
+from dura.app.execution.calling_code import current_attempt
 from support.processes.waiting import wait_until
 from support.runner.searching import usual_or_new
 
@@ -82,7 +82,7 @@ def test_a_program_takes_one_way_and_undoes_all_bookings(engine, clock, seed):
             run = current_attempt.get().run
             wait_until(lambda: run.replay.has_returned)
             Context().run(engine.cancel_task, task_id)
-            wait_until(lambda: run.claim.is_unwanted)  # The pool has noticed it.
+            wait_until(lambda: run.claim.handler.driver.is_unwanted)  # The pool has noticed it.
         ledger.append(("book", "branch"))
 
     names = {"asyncio": asyncio, "AsyncContext": AsyncContext, "__name__": __name__, **locals()}

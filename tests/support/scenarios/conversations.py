@@ -15,7 +15,7 @@ def application(engine: DurableEngine, *, interrupted: bool = False) -> Dura:
         def answer(text: str) -> str:
             ctx.publish(text)
             if interrupted and text == "two":
-                ctx._run.flush()
+                ctx._run.store.flush()
                 [(run_id,)] = rows(
                     engine.db_path, "SELECT last_attempt_run FROM tasks WHERE task_id = ?", ctx.task_id
                 )

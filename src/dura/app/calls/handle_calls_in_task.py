@@ -16,17 +16,7 @@ from dura.app.calls.once_only_writes import write_once, writing_run
 from dura.app.client.wait_for_result import read_end, result_now
 from dura.app.definitions.hooks import AroundSpawn
 from dura.app.definitions.task_definition import Application, Definition, Reference, Spawner
-from dura.app.execution import spawn_calls
-from dura.app.execution.call_checks import (
-    allow_call,
-    begin_call,
-    decoded,
-    missing_parts,
-    placeholder_for,
-    reread_value,
-    skip_call,
-    stop_at_need,
-)
+from dura.app.execution.call_checks import allow_call, begin_call
 from dura.app.execution.current_execution import (
     context_of_run,
     meta_of,
@@ -34,9 +24,17 @@ from dura.app.execution.current_execution import (
     run_in_context,
     scope_in_context,
 )
-from dura.app.execution.execution import Execution, Write
-from dura.app.execution.spawn_calls import decide_spawns
-from dura.app.execution.wait_calls import wait_for
+from dura.app.execution.execution import Execution
+from dura.app.execution.spawns.spawn_requests import spawn_of
+from dura.app.execution.store_access import Write
+from dura.app.execution.stored_values import (
+    decoded,
+    missing_parts,
+    placeholder_for,
+    reread_value,
+    stop_at_need,
+)
+from dura.app.replay import undo_search
 from dura.app.replay.failure_policy import raised_by
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.replay import SKIPPED, Stop
@@ -65,7 +63,7 @@ def is_child(run: Execution, definition: Definition) -> bool:
 
     The task must be in the same store. Inside a step, it must also belong to the same application.
     """
-    if run.executing() is None:
+    if run.caller.step() is None:
         return definition.is_in(run.engine)
     is_own = definition.app is run.definition.app
     return is_own and (records_transactions(run) or not run.database.in_transaction())
@@ -94,26 +92,25 @@ def spawn[H: Reference](
     """
     try:
         with AroundSpawn(task.definition.app.hooks, meta_of(run)) as hooks:
-            if not run.is_replayed():
-                if run.executing() is None and not run.is_in_fork():
+            if not run.caller.is_replayed():
+                if run.caller.step() is None and not run.caller.is_in_fork():
                     allow_call(run, _step_name(task), "write" if write else "task")
-                spawn_calls.spawn_effect(run, call := _call(task, args, kwargs), hooks.begin, write)
+                run.spawns.spawn_effect(call := _call(task, args, kwargs), hooks.begin, write)
             elif write is not None or run.database.in_transaction():
                 allow_call(run, _step_name(task), "write" if write else "task", [*args, *kwargs.values()])
-                call = _call(task, args, kwargs)
                 # The name looks like a call, so that it does not collide with a step that has the task's name.
-                call.stem = f"spawn({_step_name(task)!r})" if of_writer else ""
-                spawn_calls.spawn_at_once(run, [call], hooks.begin, write)
+                call = _call(task, args, kwargs, f"spawn({_step_name(task)!r})" if of_writer else "")
+                run.spawns.spawn_at_once([call], hooks.begin, write)
             else:
                 call = _request(run, task, args, kwargs, hooks)
-                if not call.task_id and run.collects_undos and run.spawns.is_due():
-                    skip_call(run, _step_name(task))
-                decide_spawns(run, everything=False, needed=call)
+                if not call.task_id and run.replay.collects_undos and run.spawns.matcher.is_due():
+                    undo_search.skip_or_stop(run.replay, _step_name(task))
+                run.spawns.decide(everything=False, needed=call)
             if call.new.idempotency_key is not None and (call.attempt or call.may_be_rolled_back):
                 _warn_of_reused_key(run, task, call)
             hooks.spawned(call.task_id)
     except Stop:
-        if run.is_outlived():
+        if run.caller.is_outlived():
             return None
         raise
     handle = _child(kind, run, task, call)
@@ -130,7 +127,7 @@ async def aspawn[H: Reference](
     kwargs: dict[str, Any],
 ) -> H:
     """Implement `Task.aspawn`. `blocking` makes the same call with `Task.spawn`."""
-    if run.loop is None and run.is_replayed() and is_child(run, task.definition):
+    if run.loop is None and run.caller.is_replayed() and is_child(run, task.definition):
         return blocking()  # The task is not async, but runs its own event loop.
     if run.loop is None or not _is_made_on_loop(run, task.definition):
         return await run_off_loop.awaited(blocking)
@@ -148,15 +145,15 @@ def find(app: Application, key: str, query: Callable[[Connection], str], write: 
 
 def _is_made_on_loop(run: Execution, definition: Definition) -> bool:
     """Whether an async function's `aspawn` can be decided without the store, and stored in a batch."""
-    if run.executing() is not None or run.is_in_fork() or not is_child(run, definition):
+    if run.caller.step() is not None or run.caller.is_in_fork() or not is_child(run, definition):
         return False
-    return run.definition.takes_context or not run.effects.is_retry
+    return run.definition.takes_context or not run.spawns.effects.is_retry
 
 
-def _call(task: Spawner, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Spawn:
+def _call(task: Spawner, args: tuple[Any, ...], kwargs: dict[str, Any], stem: str = "") -> Spawn:
     definition, new = task.definition, task.new(args, kwargs)
-    return spawn_calls.spawn_of(
-        new, definition.parameters.reread, definition.was, by_position=task.by_position
+    return spawn_of(
+        new, definition.parameters.reread, definition.was, by_position=task.by_position, stem=stem
     )
 
 
@@ -165,8 +162,8 @@ def _request(
 ) -> Spawn:
     allow_call(run, _step_name(task), "task", [*args, *kwargs.values()])
     # A replay that collects undo steps spawns nothing, so it skips the `spawning` hooks.
-    call = spawn_calls.request(
-        run, _call(task, args, kwargs), run.with_meta if run.collects_undos else hooks.begin
+    call = run.spawns.request(
+        _call(task, args, kwargs), run.spawns.with_meta if run.replay.collects_undos else hooks.begin
     )
     if call.new.idempotency_key is not None:
         _warn_of_reused_key(run, task, call)
@@ -175,7 +172,7 @@ def _request(
 
 def _warn_of_reused_key(run: Execution, task: Spawner, call: Spawn) -> None:
     """Warn as the store does of a key with other params. The store skips a key that the run has recorded."""
-    first = (run.spawns if run.is_replayed() else run.effects).first_with_key(call)
+    first = (run.spawns.matcher if run.caller.is_replayed() else run.spawns.effects).first_with_key(call)
     if first.task_id and params_differ(first.params, call.params):
         run.database.note_reused_keys({task.definition.name: first.task_id})
         run.database.log_warnings()
@@ -188,7 +185,7 @@ def _step_name(task: Spawner) -> str:
 
 def _child[H: Reference](kind: type[H], run: Execution, task: Spawner, requested: Spawn) -> H:
     def decide() -> tuple[str, str]:
-        decide_spawns(run, needed=requested)
+        run.spawns.decide(needed=requested)
         if not requested.task_id:
             stop_at_need(run, result_step(task.definition.name))
         return requested.step, requested.task_id
@@ -210,9 +207,9 @@ def waiting_run(definition: Definition) -> Execution | None:
     That holds for a task of the same application and, between steps, for any task in the same store.
     """
     run = run_in_context()
-    if run is None or (not run.definition.takes_context and os.getpid() != run.pid):
+    if run is None or (not run.definition.takes_context and os.getpid() != run.claim.pid):
         return None  # A forked process cannot fail the run.
-    if definition.app is run.definition.app or (run.executing() is None and definition.is_in(run.engine)):
+    if definition.app is run.definition.app or (run.caller.step() is None and definition.is_in(run.engine)):
         return run
     return None
 
@@ -225,7 +222,7 @@ def result(run: Execution, handle: Reference, seconds: float | None) -> Any:
         raise InvalidRunState("in an async task, wait with `await handle.aresult()`")
     name, target = awaited(run, handle)
     begin_call(run, name, "result", again=True)
-    return read_in(run, handle, name, wait_for(run, run.wanted(name, target, seconds)), seconds)
+    return read_in(run, handle, name, run.waits.wait_for(run.waits.wanted(name, target, seconds)), seconds)
 
 
 async def aresult(run: Execution, handle: Reference, seconds: float | None) -> Any:
@@ -235,7 +232,7 @@ async def aresult(run: Execution, handle: Reference, seconds: float | None) -> A
     if run.loop is None:  # The task is not async, but runs its own event loop.
         return result(run, handle, seconds)
     name, target = awaited(run, handle)
-    stored = await run.loop.wait("result", run.wanted(name, target, seconds), again=True)
+    stored = await run.loop.wait("result", run.waits.wanted(name, target, seconds), again=True)
     return read_in(run, handle, name, stored, seconds)
 
 
@@ -265,7 +262,7 @@ def read_in(
     missing = partial(missing_parts, run, f"task {handle._definition.name}")
     try:
         value = read_value(
-            run.unfit_values, reread_value, run, partial(read_end, handle), stored, seconds, missing
+            run.values.unfit, reread_value, run, partial(read_end, handle), stored, seconds, missing
         )
     except (TaskFailed, EventTimeout) as error:
         raised_by(error, gathered or (name,))
@@ -285,7 +282,7 @@ def _only_reads(run: Execution, handle: Reference, seconds: float | None) -> boo
         return False
     if seconds == 0:
         return True
-    raise run.fail_for_good(
+    raise run.failures.fail_for_good(
         InvalidRunState(
             f"task {run.definition.name} has no `ctx`, so it cannot wait for the result of {handle._definition.name}: "
             "after any interruption, it would start from the top and repeat its work. Add a `ctx` parameter, "
@@ -302,7 +299,7 @@ def cancel(handle: Reference, *, children: bool) -> bool:
     """Between steps, cancel a task once for all replays, and return True. Elsewhere, only return False."""
     if (run := writing_run(handle._definition.app)) is None:
         return False
-    if handle._decide is None or not run.stopped:
+    if handle._decide is None or not run.lifecycle.stopped:
         task_id, by = handle.task_id, actor_of(None, None)
 
         def operation(tx: Transaction) -> None:

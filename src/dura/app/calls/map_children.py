@@ -5,23 +5,17 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from dura.app.definitions.hooks import AroundSpawn
-from dura.app.execution.call_checks import (
-    decoded,
-    missing_parts,
-    placeholder_for,
-    provenance_of,
-    reread_value,
-)
 from dura.app.execution.current_execution import meta_of
 from dura.app.execution.execution import Execution
 from dura.app.execution.failures.describe_failure import failure_of
+from dura.app.execution.stored_values import decoded, missing_parts, placeholder_for, reread_value
 from dura.app.replay.failure_policy import calls_of, is_on_purpose, raised_by
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.replay import SKIPPED
 from dura.app.replay.spawn_matching import match_items
 from dura.base.reserved_names import end_of_children, result_step
 from dura.errors import InvalidValue, TaskFailed, Unfit, mark
-from dura.records.step_outcomes import Stored, failed_in, of_group
+from dura.records.step_outcomes import StepRole, Stored, failed_in, of_group
 from dura.store.spawning import child_tasks
 from dura.store.spawning.child_tasks import BATCH, Group
 from dura.store.spawning.new_task import NewTask
@@ -112,34 +106,36 @@ class Children[R]:
             try:
                 self._group, rest = self._begin(call) if stored is None else self._resume(stored)
             except Unfit as error:
-                raise run.leave_to_others(error) from error
+                raise run.lifecycle.leave_to_others(error) from error
             for start in range(0, len(rest), BATCH):
                 more = rest[start : start + BATCH]
                 if not run.is_dry:
-                    run.write(
+                    run.store.write(
                         partial(child_tasks.continue_group, group=self._group, holder=run.holder, more=more)
                     )
-        self.wait = run.wanted(result_step(call.name), end_of_children(run.task_id, self._group.step), None)
+        self.wait = run.waits.wanted(
+            result_step(call.name), end_of_children(run.task_id, self._group.step), None
+        )
         """The wait that ends when all children have ended."""
 
     def _begin(self, call: MapCall) -> tuple[Group, list[NewTask]]:
         run, step = self._run, self._step
-        provenance = provenance_of(run, step, in_handler=call.in_handler)
-        if run.new_steps is not None and call.is_new:
-            run.new_steps.note_places([step])
-        elif run.new_steps is not None:
-            run.new_steps.check(step, provenance.role, call.scope)
+        provenance = run.steps.provenance(step, StepRole.HANDLER if call.in_handler else None)
+        if run.steps.new_steps is not None and call.is_new:
+            run.steps.new_steps.note_places([step])
+        elif run.steps.new_steps is not None:
+            run.steps.new_steps.check(step, provenance.role, call.scope)
         new = self._new_tasks(self._items)
-        if run.dry is not None:
-            run.dry.pretend_spawn(step)
-            stored = run.dry.keep(step, of_group(step, len(new)))
+        if run.store.dry is not None:
+            run.store.dry.pretend_spawn(step)
+            stored = run.store.dry.keep(step, of_group(step, len(new)))
         else:
             begin = partial(
                 child_tasks.begin_group, parent_id=run.task_id, step=step, holder=run.holder, size=len(new),
                 first=new[:BATCH], provenance=provenance,
             )  # fmt: skip
-            stored = run.guarded(partial(run.write_own, begin, spares_claims=False))
-            run.note_stored({step: stored})
+            stored = run.store.guarded(partial(run.store.write_own, begin, spares_claims=False))
+            run.store.note_stored({step: stored})
         return Group.read(run.task_id, step, stored), new[BATCH:]
 
     def _resume(self, stored: Stored) -> tuple[Group, list[NewTask]]:
@@ -151,14 +147,14 @@ class Children[R]:
                 f"step {step!r} spawned {group.size} tasks earlier, but is now called with {len(items)} "
                 f"items. {advice}"
             )
-        earlier = run.read(partial(child_tasks.first_params, group=group))
+        earlier = run.store.read(partial(child_tasks.first_params, group=group))
         dump, what = self._task.definition.parameters.dump, f"an item of {step!r}"
         params = [encode(dump((item,), {}), what) for item in items]
         for text in set(earlier).difference(params):
             decoded(run, text, step, "the params that step {!r} has passed on")
         pairs = match_items(earlier, params, self._task.definition.parameters.reread)
         # A replay that collects undo steps cannot wait for corrected code, and has to get past changed items.
-        if len(pairs) < len(earlier) and not (self._task._options.by_position or run.collects_undos):  # noqa: SLF001
+        if len(pairs) < len(earlier) and not (self._task._options.by_position or run.replay.collects_undos):  # noqa: SLF001
             raise Unfit(
                 f"the items of step {step!r} have changed since its tasks were spawned. {advice} If they are the "
                 "same jobs, in the same order, pass `task.options(by_position=True)`."
@@ -169,7 +165,7 @@ class Children[R]:
         pairs |= {index: position for position, index in enumerate(rest, len(earlier))}
         self._positions = [pairs[index] for index in range(len(items))]
         # A replay that only collects undo steps must not spawn tasks.
-        return group, [] if run.collects_undos else self._new_tasks([items[index] for index in rest])
+        return group, [] if run.replay.collects_undos else self._new_tasks([items[index] for index in rest])
 
     def _new_tasks(self, items: Sequence[Any]) -> list[NewTask]:
         step, new = self._step, [self._task.new((item,), {}) for item in items]
@@ -208,7 +204,7 @@ class Children[R]:
             found = map(
                 decode_in, run.database.read(partial(child_tasks.results, task_ids=task_ids)), task_ids
             )
-            return [read_value(run.unfit_values, reread_value, run, returns.load, value) for value in found]
+            return [read_value(run.values.unfit, reread_value, run, returns.load, value) for value in found]
 
         def failures(task_ids: Sequence[str]) -> list[TaskFailed]:
             decode_in = partial(decoded, run, place="runs.failure_reason of task {}")

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from dura.app.definitions.task_definition import Application
-from dura.app.execution.call_checks import allow_call, asked_in_step, note_unwinding
+from dura.app.execution.call_checks import allow_call, asked_in_step
 from dura.app.execution.current_execution import in_function
 from dura.app.replay.replay import RUN, SKIP, WORKING, Stop
 from dura.db.transaction import Transaction
@@ -25,7 +25,9 @@ from dura.records.step_outcomes import CallKind, Stored, of_refused_write, of_wr
 from dura.store.claims.fencing import NO_LONGER_HELD
 from dura.store.steps import checkpoint_rows
 from dura.store.steps.task_history import delete_marked, keep_patch
-lazy from dura.app.execution.execution import Execution, Write
+lazy from dura.app.execution.execution import Execution
+lazy from dura.app.execution.failures.failures import UndoEvidence
+lazy from dura.app.execution.store_access import Write
 lazy from dura.app.replay.stored_exceptions import rebuilt, stored_form
 lazy from dura.workers.exception_text import message_of
 
@@ -43,7 +45,7 @@ _MAX_TARGET_CHARS: Final = 200
 def writing_run(app: Application) -> Execution | None:
     """Return the current run if the caller is between its steps and its task is in `app`'s store, else None."""
     run = in_function.get()
-    if run is None or run.has_returned_or_restarted or run.executing() is not None:
+    if run is None or run.lifecycle.has_returned or run.caller.step() is not None:
         return None
     return run if app is run.definition.app or run.definition.is_in(app.engine) else None
 
@@ -69,14 +71,14 @@ def write_once(
         What the operation returned, or None if the run has ended. A stored refusal is raised again.
     """
     if len(target) > _MAX_TARGET_CHARS:
-        target = f"{target[:_MAX_TARGET_CHARS]} {run.key_of(target)}"
+        target = f"{target[:_MAX_TARGET_CHARS]} {run.store.key_of(target)}"
     # The outcome's name looks like a call, as in `emit('paid')`, so that it does not collide with a step.
     step, live = run.replay.names.numbered(f"{kind}({target!r})"), None
     found = run.replay.write(step)
     is_void = step in run.replay.history.failure_path and run.replay.phase is WORKING
     if found is RUN or is_void:
         if run.replay.ending is None:
-            note_unwinding(run, step)
+            run.failures.note_handling(step)
         try:
             if is_void:
                 _delete_void_writes(run, write)
@@ -86,16 +88,16 @@ def write_once(
         except Stop:
             found = SKIP  # Do not raise here, so that `finally` blocks finish. The next step will stop.
     if not isinstance(found, Stored):
-        run.needs_replay = True
+        run.failures.note_evidence(UndoEvidence.NEEDS_REPLAY)
         return None
     returned, refused = write_in(found)
     if refused is None:
         if kind in _SCHEDULE_WRITES:
-            run.failure_path.note_write(step, kind, schedule=target)
+            run.failures.path.note_write(step, kind, schedule=target)
         return returned
     error = live or rebuilt(refused["exception"], refused["message"], None)
     assert error is not None
-    run.failure_path.note_write(step, kind, refusal=error)
+    run.failures.path.note_write(step, kind, refusal=error)
     raise error
 
 
@@ -104,7 +106,7 @@ def answer_patch(run: Execution, name: str) -> bool:
 
     The answer is stored, so that later replays take the same path.
     """
-    if run.executing() is not None:
+    if run.caller.step() is not None:
         raise asked_in_step(run, name, "patch")
     with suppress(Stop):  # If the run has ended, the function stops at its next step instead.
         allow_call(run, name, "patch")
@@ -113,11 +115,13 @@ def answer_patch(run: Execution, name: str) -> bool:
         return stored
     replay, answer = run.replay, False
     with suppress(Stop):
-        answer = replay.is_past_history(tuple if run.stopped else run.retrying_steps)
+        answer = replay.is_past_history(tuple if run.lifecycle.stopped else run.store.retrying_steps)
         # If an earlier run registered an undo step that this replay has not reached, that run got past
         # this point. It did so with the old code, so the answer is False.
-        answer = replay.note_answer(step, answer and not (run.collects_undos and replay.undos.unregistered()))
-        if not run.stopped:
+        answer = replay.note_answer(
+            step, answer and not (run.replay.collects_undos and replay.undos.unregistered())
+        )
+        if not run.lifecycle.stopped:
             _keep_answer(run, step, answer)
     return answer
 
@@ -129,14 +133,14 @@ def _keep_answer(run: Execution, step: str, answer: bool) -> None:
     if answer and run.claim.pool is not None and run.policy is None:
         code = run.definition.fingerprint()
         operation = partial(keep_patch, task_id=run.task_id, step=step, run_id=run.holder.run_id, code=code)
-    run.guarded(_store_once, run, step, operation, None, CallKind.PATCH)
+    run.store.guarded(_store_once, run, step, operation, None, CallKind.PATCH)
 
 
 def _delete_void_writes(run: Execution, write: Write | None) -> None:
     """Delete the outcomes of all writes that a failed attempt has left to be made again."""
     if not run.is_dry:
-        void = run.failure_path.void
-        run.guarded(write or run.database.write, lambda tx: delete_marked(tx, run.held(tx), void))
+        void = run.failures.path.void
+        run.store.guarded(write or run.database.write, lambda tx: delete_marked(tx, run.store.held(tx), void))
 
 
 def _as_the_first(operation: Callable[[Transaction], Any], tx: Transaction) -> bool:
@@ -170,7 +174,7 @@ def _store_once(
 
     def once(tx: Transaction) -> Stored | EngineError:
         try:
-            run.held(tx)
+            run.store.held(tx)
         except NO_LONGER_HELD as error:
             # Return the error, to tell it from those of `operation`. That may raise the same classes
             # about another task, which must not end this run.
@@ -183,9 +187,9 @@ def _store_once(
 
     stored: Stored | EngineError = (write or run.database.write)(once)
     if isinstance(stored, EngineError):
-        raise run.lose(stored) from stored
+        raise run.failures.lose(stored) from stored
     if write is None:
-        run.note_stored({step: stored})
+        run.store.note_stored({step: stored})
     return stored
 
 

@@ -80,7 +80,7 @@ class Item[T_co]:
 
 def publish(run: Execution, value: Any, stream: str) -> None:
     """Implement `Context.publish`: queue an item for writing, unless an earlier run has published it."""
-    attempt, ordinal = run.executing(), None
+    attempt, ordinal = run.caller.step(), None
     check_label(stream, "stream")
     if run.database.in_transaction() and (
         run.supervision is None or (attempt is not None and attempt.step.is_transaction)
@@ -89,13 +89,17 @@ def publish(run: Execution, value: Any, stream: str) -> None:
             "publish was called inside a transaction, but a rollback would not remove the published item. "
             "Call publish after the transaction."
         )
-        raise run.misuse(TransactionError(why))
+        raise run.failures.misuse(TransactionError(why))
     if attempt is not None:
         if attempt.is_abandoned or attempt.has_returned:
             return
     elif run.definition.takes_context:
         ordinal = next(run.parts.setdefault(count, count(1)))
-        if ordinal <= (run.replay.history.published or 0) or run.collects_undos or run.stopped:
+        if (
+            ordinal <= (run.replay.history.published or 0)
+            or run.replay.collects_undos
+            or run.lifecycle.stopped
+        ):
             return
     text, classes = encode_payload(value, f"an item of the stream {stream!r}")
     if len(text) > MAX_ITEM_CHARS:
@@ -105,18 +109,18 @@ def publish(run: Execution, value: Any, stream: str) -> None:
         )
     step = BETWEEN_STEPS if attempt is None else attempt.step.first_name
     if not run.is_dry:
-        run.guarded(run.open_outbox().publish, NewItem(stream, step, ordinal, text, classes))
+        run.store.guarded(run.store.open_outbox().publish, NewItem(stream, step, ordinal, text, classes))
 
 
 def withdraw(run: Execution) -> None:
     """Implement `Context.withdraw`: withdraw the items that the executing step has published."""
-    if (attempt := run.executing()) is None:
+    if (attempt := run.caller.step()) is None:
         raise InvalidValue(
             "withdraw can only be called inside a step, because it withdraws the items that the step has "
             "published"
         )
-    if run.outbox is not None and not attempt.is_abandoned:
-        run.guarded(run.outbox.withdraw, attempt.step.first_name)
+    if run.store.outbox is not None and not attempt.is_abandoned:
+        run.store.guarded(run.store.outbox.withdraw, attempt.step.first_name)
 
 
 class Reader:

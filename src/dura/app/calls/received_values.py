@@ -24,7 +24,6 @@ from typing import Any, Final, NoReturn
 from dura.app.calls.send_message import Misfit
 from dura.app.definitions.code_checksums import checksum_of, members_of
 from dura.app.execution.execution import Execution
-from dura.app.execution.wait_calls import ask_again, reject_message
 from dura.app.replay.replay import Stop
 from dura.base.argument_checks import check_name, check_optional_name
 from dura.base.ids import new_id
@@ -115,8 +114,8 @@ def read_answer(run: Execution, asking: Wait, kind: Any, payload: Any, classes: 
         has_changed |= "content" not in payload or payload["form"] != checksum(form_of(kind))
     if has_changed and run.replay.ending is None and not _has_step_after(run, asking.step):
         noted = asked_again(asking.question, "the question has changed since it was shown", "dropped")
-        ask_again(run, replace(asking, question=noted), has_changed=True)
-        raise run.pause()
+        run.waits.ask_again(replace(asking, question=noted), has_changed=True)
+        raise run.lifecycle.pause()
     try:
         answer = _read(load_named, kind, payload["answer"], classes, is_new=is_new)
     except Unfit as error:
@@ -124,14 +123,18 @@ def read_answer(run: Execution, asking: Wait, kind: Any, payload: Any, classes: 
         has_same_form = payload.get("form") == checksum(form_of(kind)) or (
             asked is not None and is_same_question(asked, asking.question)
         )
-        if run.collects_undos or not has_same_form or (not is_new and _has_gone_past(run, asking.step)):
+        if (
+            run.replay.collects_undos
+            or not has_same_form
+            or (not is_new and _has_gone_past(run, asking.step))
+        ):
             raise
         why = error.about("it")
-        ask_again(run, replace(asking, question=asked_again(asking.question, why)))
-        raise run.pause() from error
+        run.waits.ask_again(replace(asking, question=asked_again(asking.question, why)))
+        raise run.lifecycle.pause() from error
     if has_changed:
         changed = encode(content(asking.question), "the question")
-        run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.ANSWER, asking.step, changed))
+        run.store.report_discrepancy(NewDiscrepancy(DiscrepancyKind.ANSWER, asking.step, changed))
     return answer
 
 
@@ -184,17 +187,17 @@ def read_message(run: Execution, step: str, codec: Codec, payload: Any, classes:
 
 def set_aside(run: Execution, receiving: Wait, misfit: Misfit) -> NoReturn:
     """Set aside a message of the wrong type, and stop the function. Its replay waits for another message."""
-    if run.collects_undos:
+    if run.replay.collects_undos:
         raise Stop  # No earlier run got past this call, so there are no more undo steps to collect.
     members = sorted(members_of(receiving.message_type))
     refuser = Refuser(receiving.step, members, checksum_of(run.definition.fn))
-    reject_message(run, receiving, refuser, printable(str(misfit))[:_MAX_REFUSAL_CHARS])
+    run.waits.reject_message(receiving, refuser, printable(str(misfit))[:_MAX_REFUSAL_CHARS])
     # The log omits the validation error, which may quote a secret.
     logger.warning(
         "%s: task %s has set aside a message that is not valid for step %r. `dura task` shows why",
         *(run.claim.task.name, run.task_id, receiving.step),
     )
-    raise run.pause()
+    raise run.lifecycle.pause()
 
 
 def offered(run: Execution, receiving: Wait) -> tuple[int, ...]:
@@ -212,8 +215,8 @@ def offered(run: Execution, receiving: Wait) -> tuple[int, ...]:
 def read_offers(run: Execution) -> None:
     """Load the task's set-aside messages, once per run. An async run does so before it calls its function."""
     if run.claim.settings.has_refusals and run.replay.ending is None and _Offers not in run.parts:
-        read = partial(messages.on_offer, task_id=run.task_id, now=run.guarded(run.database.now))
-        run.parts[_Offers] = _Offers(run.task_id, run.definition.fn, run.read(read))
+        read = partial(messages.on_offer, task_id=run.task_id, now=run.store.guarded(run.database.now))
+        run.parts[_Offers] = _Offers(run.task_id, run.definition.fn, run.store.read(read))
 
 
 class _Offers:

@@ -1,7 +1,7 @@
 """Decides whether a task's `send` delivers its message, or repeats a call that has delivered it.
 
 Between steps, a send is matched like a spawn (see `app/replay/spawn_matching.py`). It is a step of its own, or in a
-transaction a write. Anywhere else it is an effect (see `app/execution/spawn_calls.py`).
+transaction a write. Anywhere else it is an effect (see `app/execution/spawns/effects.py`).
 """
 
 import json
@@ -16,8 +16,9 @@ from dura.errors import ActionRefused, TaskNotFound
 from dura.store.waits.messages import NewMessage
 from dura.values.codecs.builder import codec_of
 from dura.values.payloads import as_payload, encode_payload, without_list_marks
-lazy from dura.app.execution.execution import Execution, Write
-lazy from dura.app.execution.spawn_calls import deferring, handled_error, note_send, send_at_once
+lazy from dura.app.execution.execution import Execution
+lazy from dura.app.execution.handled_error import handled_error
+lazy from dura.app.execution.store_access import Write
 lazy from dura.app.replay.spawn_matching import Call
 
 
@@ -53,7 +54,7 @@ def new_message(run: Execution | None, task_id: str, message: Any, topic: str, k
 
 def is_step(run: Execution) -> bool:
     """Whether a message that `run` sends now should be recorded as a step."""
-    return run.is_replayed() and not run.is_reported and not run.database.in_transaction()
+    return run.caller.is_replayed() and not run.lifecycle.is_reported and not run.database.in_transaction()
 
 
 def send_now(
@@ -79,16 +80,16 @@ def send_now(
     if run is None:
         send(new)
     elif (
-        run.is_replayed()
+        run.caller.is_replayed()
         and records_transactions(run)
-        and (write or run.block())
+        and (write or run.spawns.block())
         and run.definition.is_in(engine)
     ):
-        send_at_once(run, _call(f"send({new.task_id!r})", new, sending), new, write)
+        run.spawns.send_at_once(_call(f"send({new.task_id!r})", new, sending), new, write)
     else:
         text = new.identity(begun_before_3=run.replay.history.begun_before_3)
-        if (key := run.next_key("send", new.task_id, new.topic, text, receiver=new.task_id)) is None:
-            note_send(run, new)
+        if (key := run.spawns.next_key("send", new.task_id, new.topic, text, receiver=new.task_id)) is None:
+            run.spawns.effects.note_send(new)
         send(new._replace(key=key))
     return True
 
@@ -101,29 +102,29 @@ def name_and_key(
     The key keeps a step that is interrupted before its outcome is stored from sending the message twice.
     """
     replay, history, scope = run.replay, run.replay.history, scope_in_context()
-    if new.key is not None or run.stopped:
+    if new.key is not None or run.lifecycle.stopped:
         name = replay.names.numbered(f"send {new.key!r} to {receiver}")
-        run.sends[scope + name] = None
-        return name, partial(run.key_of, name)
+        run.steps.note_send(scope + name, None)
+        return name, partial(run.store.key_of, name)
     call = _call(f"{scope}send to {receiver}", new, sending)
     # A send from before format 19 has no record, so only its position identifies it.
     while (
         name := replay.names.numbered(f"send to {receiver}")
     ) in history.failure_path and not call.in_handler:
         pass
-    if name in history.outcomes and not run.spawns.has_record(name):
-        return name, partial(run.key_of, name)
-    with deferring(run):
-        if not run.spawns.match(call):
-            run.spawns.place(call)
+    if name in history.outcomes and not run.spawns.matcher.has_record(name):
+        return name, partial(run.store.key_of, name)
+    with run.spawns.deferring():
+        if not run.spawns.matcher.match(call):
+            run.spawns.matcher.place(call)
     if not call.is_repeated or history.outcomes[call.step].kind is not None:
-        run.sends[call.step] = call.record()
+        run.steps.note_send(call.step, call.record())
     if call.in_handler:
-        run.failure_path.note_call(call, handled_error())
+        run.failures.path.note_call(call, handled_error())
     name = call.step.removeprefix(scope)
     # With the message in the key, a replay that has another one does not take it for sent.
     content = () if sending.by_position or history.begun_before_3 else (call.params,)
-    return name, partial(run.key_of, name, *content)
+    return name, partial(run.store.key_of, name, *content)
 
 
 def send_in_step(send: Callable[[NewMessage], bool], step_key: Callable[[], str], new: NewMessage) -> Any:

@@ -16,13 +16,8 @@ from dura.app.definitions import store_override
 from dura.app.definitions.hooks import AroundSpawn
 from dura.app.definitions.inspect_function import returns_coroutine
 from dura.app.definitions.task_definition import Application
-from dura.app.execution.current_execution import (
-    in_function,
-    meta_of,
-    records_transactions,
-    run_in_context,
-    with_handled,
-)
+from dura.app.execution.current_execution import in_function, meta_of, records_transactions, run_in_context
+from dura.app.execution.handled_error import with_handled
 from dura.app.handle import Handle
 from dura.app.missing_await import needs_await
 from dura.app.task import Task, as_task
@@ -56,9 +51,9 @@ from dura.values.stored_json import decode, encode
 lazy from dura.app.calls import handle_calls_in_task, once_only_writes
 lazy from dura.app.client.sqlalchemy_async import run_in
 lazy from dura.app.definitions.step_options import StepCall
-lazy from dura.app.execution import spawn_calls
-lazy from dura.app.execution.execution import Execution, Write
-lazy from dura.app.execution.steps import save_outcome
+lazy from dura.app.execution.execution import Execution
+lazy from dura.app.execution.spawns.transaction_block import Block
+lazy from dura.app.execution.store_access import Write
 lazy from dura.db.sql_tokens import tokens
 lazy from dura.store.scheduling import schedules
 lazy from dura.store.waits import questions
@@ -312,7 +307,7 @@ class Transaction(Writer):
         self._database = (app.engine if parent is None else parent[0].engine).database
         self._tx = tx
         self._parent = parent
-        self._block: spawn_calls.Block | None = None
+        self._block: Block | None = None
         """Set if a task's function has opened the transaction between its steps."""
 
     def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
@@ -368,7 +363,7 @@ class Transaction(Writer):
 
     def _write_for(self, run: Execution) -> Write | None:
         self._database.require_open(self._tx)
-        return None if self._block is not None and run.block() is self._block else self._write
+        return None if self._block is not None and run.spawns.block() is self._block else self._write
 
     def _join[R](self, operation: Callable[[StoreTransaction], R]) -> R:
         self._database.require_open(self._tx)
@@ -384,8 +379,13 @@ def begin(app: Application) -> Iterator[Transaction]:
             yield Transaction(app, outer._tx)  # noqa: SLF001
         return
     run, block = run_in_context(), None
-    if run is not None and run.executing() is None and database is run.database and not run.is_in_fork():
-        block = spawn_calls.Block(run, database)
+    if (
+        run is not None
+        and run.caller.step() is None
+        and database is run.database
+        and not run.caller.is_in_fork()
+    ):
+        block = Block(run, database)
     with database.transaction() if block is None else block.open() as tx:
         transaction = Transaction(app, tx)
         transaction._block = block  # noqa: SLF001
@@ -435,4 +435,4 @@ def _in_transaction(run: Execution, step: StepCall, /, *args: Any, **kwargs: Any
         outcome = Stored(encode(result, f"the result of step {step.name!r} of task {run.task_id}"))
         return outcome, transaction._children  # noqa: SLF001
 
-    return save_outcome.save_with_changes(run, step, call)
+    return run.steps.save_with_changes(step, call)

@@ -13,7 +13,8 @@ from weakref import WeakValueDictionary
 
 from dura.app.client.completion_watcher import Endings, resolve
 from dura.app.definitions import store_override
-from dura.app.execution.current_execution import in_function, with_handled
+from dura.app.execution.current_execution import in_function
+from dura.app.execution.handled_error import with_handled
 from dura.base.states import TERMINAL
 from dura.base.system.processes.processes import at_fork
 from dura.db.concurrency.async_thread_pools import on_own_thread, start_on_own_thread
@@ -46,7 +47,7 @@ async def awaited_in_order[**P, R](function: Callable[P, R], /, *args: P.args, *
     other calls. A replay must end each race in the same way.
     """
     run = in_function.get()
-    if run is None or run.loop is None or run.executing() is not None or not run.loop.serves_caller():
+    if run is None or run.loop is None or run.caller.step() is not None or not run.loop.serves_caller():
         return await awaited(function, *args, **kwargs)
     call: Callable[[], R] = with_handled(partial(function, *args, **kwargs))
     return await run.loop.first(partial(copy_context().run, call))

@@ -180,7 +180,11 @@ class StepCall:
     is_transaction: bool = False
     """Whether the step's function stores the outcome in its own transaction, before the call returns."""
     role: str | None = None
-    """The `StepRole` of the call, or None for an ordinary step. It is set when the call begins."""
+    """The `StepRole` of the call, or None for an ordinary step."""
+
+    def begin_as(self, role: str) -> None:
+        """Record the `StepRole` with which the call begins."""
+        self.role = role
 
     @property
     def attempts(self) -> int:

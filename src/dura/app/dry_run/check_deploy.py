@@ -469,7 +469,7 @@ class _Watchdog:
         line = next(iter(trace.lines(current_frame(self._thread.ident or 0))), None)
         detail = f", for more than {self._timeout:g} s"
         trace.end = Observation(FindingKind.HANGS, Judgement.UNDECIDED, line=line, detail=detail)
-        trace.execution.stop()
+        trace.execution.lifecycle.stop()
         seen = self._survey.judge(trace)
         self._hangs[trace.position.name] += any(each.judgement is Judgement.UNDECIDED for each in seen)
         return seen

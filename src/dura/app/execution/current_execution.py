@@ -3,8 +3,6 @@
 Transactions and messages need this at every call, so the module imports nothing that runs tasks.
 """
 
-import sys
-from collections.abc import Callable
 from contextvars import ContextVar, copy_context
 from typing import Any, Final
 
@@ -13,11 +11,6 @@ lazy from dura.app.execution.execution import Execution
 
 context_of_run: Final = store_override.context_of_run
 
-handled_by_caller: Final[ContextVar[BaseException | None]] = ContextVar("dura_handled", default=None)
-"""The exception that a coroutine was handling when it passed a call to this thread, or None.
-
-`sys.exception()` cannot show it here, because that only covers the current thread.
-"""
 
 _OWN: Final = "dura_"
 """The name prefix of dura's own context variables.
@@ -35,23 +28,23 @@ Unlike `context_of_run`, this variable is not set for the hooks around the funct
 def run_in_context() -> Execution | None:
     """Return the run that the calling code belongs to, or None outside a task or after that run has ended.
 
-    `Execution.is_outlived` decides when a leftover thread stops belonging to its run.
+    `CallingCode.is_outlived` decides when a leftover thread stops belonging to its run.
     """
     if (context := context_of_run.get()) is None:
         return None
     run: Execution = context._run  # noqa: SLF001 - a context has no public names but its calls
-    return None if run.is_outlived() else run
+    return None if run.caller.is_outlived() else run
 
 
 def records_transactions(run: Execution) -> bool:
     """Whether a spawn or send that the calling code makes in a transaction gets a record, like any other.
 
-    Otherwise only `Execution.next_key` can recognise it. Releases before 3.0 stored nothing but that key. The
+    Otherwise only `Spawns.next_key` can recognise it. Releases before 3.0 stored nothing but that key. The
     hooks around a function that is replayed run in each execution, and may make other calls each time.
     """
-    if run.replay.history.begun_before_3 or run.is_reported or run.has_returned_or_restarted:
+    if run.replay.history.begun_before_3 or run.lifecycle.is_reported or run.lifecycle.has_returned:
         return False
-    return in_function.get() is run or not run.is_replayed()
+    return in_function.get() is run or not run.caller.is_replayed()
 
 
 def meta_of(run: Execution | None) -> str:
@@ -63,20 +56,6 @@ def scope_in_context() -> str:
     """Return the name prefix (from `ctx.scope`) for the spawns that the calling code makes in the current run."""
     context = context_of_run.get()
     return "" if context is None else str(context._prefix)  # noqa: SLF001 - a context has no public names but its calls
-
-
-def with_handled[**P, R](call: Callable[P, R]) -> Callable[P, R]:
-    """Wrap `call` so that it can tell, on another thread, which exception the caller is handling now.
-
-    The wrapper sets `handled_by_caller` to that exception. Use it with `asyncio.to_thread`.
-    """
-    handled = sys.exception()
-
-    def on_thread(*args: P.args, **kwargs: P.kwargs) -> R:
-        handled_by_caller.set(handled)
-        return call(*args, **kwargs)
-
-    return on_thread
 
 
 def application_variables() -> dict[ContextVar[Any], Any]:

@@ -13,12 +13,12 @@ from itertools import count, takewhile
 from time import monotonic, sleep
 from typing import Any, Final, NamedTuple
 
-from dura.app.execution.call_checks import decoded, fail_at_damage, reread_value
 from dura.app.execution.execution import Execution
 from dura.app.execution.failures.describe_failure import reason_of, with_type
-from dura.app.execution.failures.timeouts import abandoned_steps, held_back_until, next_check
+from dura.app.execution.steps.abandoned_calls import abandoned_steps, held_back_until, next_check
 from dura.app.execution.steps.uncommitted_guard import listen_to_sqlalchemy
-from dura.app.execution.wait_calls import admit_task
+from dura.app.execution.stored_values import decoded, fail_at_damage, reread_value
+from dura.app.execution.waits.rate_limit_turns import admit_task
 from dura.app.replay.placeholders import arguments_that_fit
 from dura.app.replay.replay import Stop
 from dura.base.clock import add_seconds, seconds_between
@@ -223,13 +223,13 @@ class Preconditions:
         own, claim, history = run.definition.fingerprint(), run.claim, run.replay.history
         if not (others := set(takewhile(own.__ne__, history.patched_by))):
             return
-        now = run.guarded(run.database.now)
+        now = run.store.guarded(run.database.now)
         # A task that is past its deadline only has to be failed, which old code can do too. Its undo steps run in
         # a later run, for which this check is made again.
         is_late = not claim.ending and "" < claim.deadline_at <= now
-        if is_late or not run.guarded(_is_taken, run, own, others, now):
+        if is_late or not run.store.guarded(_is_taken, run, own, others, now):
             return
-        raise run.stop(Settlement.interruption(claim.task, _pause_for_newer(run, now)))
+        raise run.lifecycle.stop(Settlement.interruption(claim.task, _pause_for_newer(run, now)))
 
     def _wait_for_answer(self) -> None:
         """Put an asking task back to sleep, unless it was cancelled or its deadline has passed.
@@ -241,14 +241,14 @@ class Preconditions:
         """
         run = self._run
         deadline = run.claim.deadline_at
-        if (asking := run.read(partial(undo_question.find, task_id=run.task_id))) is None:
+        if (asking := run.store.read(partial(undo_question.find, task_id=run.task_id))) is None:
             return
         run.replay.forget_wait(UNDO_QUESTION)
-        if run.collects_undos or (deadline and run.guarded(run.database.now) >= deadline):
-            run.change(undo_question.withdraw)
+        if run.replay.collects_undos or (deadline and run.store.guarded(run.database.now) >= deadline):
+            run.store.change(undo_question.withdraw)
         else:
-            run.write(partial(undo_answer.wait_on, holder=run.holder, asking=asking))
-            raise run.park()
+            run.store.write(partial(undo_answer.wait_on, holder=run.holder, asking=asking))
+            raise run.lifecycle.park()
 
     def _admit_suspect(self) -> None:
         """Check whether a run that may have crashed its worker process can begin now.
@@ -269,10 +269,10 @@ class Preconditions:
             _extend_lease_after_freeze(run)
         if run.policy is not None or (allowed is None and task.reclaims < SUSPICIOUS):
             return
-        deaths = run.read(partial(deaths_of, run_id=run.claim.task.run_id))
+        deaths = run.store.read(partial(deaths_of, run_id=run.claim.task.run_id))
         # A run that undoes the task's steps is allowed one more crash. It gets a try, but it replays the
         # function, and so may crash too.
-        if allowed is not None and deaths.blamed >= allowed + run.collects_undos:
+        if allowed is not None and deaths.blamed >= allowed + run.replay.collects_undos:
             raise _give_up(run, deaths)
         if deaths.in_a_row < SUSPICIOUS or run.claim.pool is None:
             return
@@ -285,8 +285,8 @@ class Preconditions:
             since = _enter(run, trial)
         if since is None:
             if allowed is not None:
-                run.write(partial(record_trial, run_id=run.holder.run_id, token=run.holder.token))
-            if not run.collects_undos and (told := (task.run_id, deaths.in_a_row)) not in _told:
+                run.store.write(partial(record_trial, run_id=run.holder.run_id, token=run.holder.token))
+            if not run.replay.collects_undos and (told := (task.run_id, deaths.in_a_row)) not in _told:
                 _told.append(told)
                 logger.warning(
                     "%s: the process running task %s died %d times in a row, so the task now runs separately "
@@ -297,7 +297,7 @@ class Preconditions:
         pause = min(max(trial.began - since, _MIN_PAUSE_SECONDS), _MAX_PAUSE_SECONDS) * random.uniform(
             0.5, 1.5
         )
-        raise run.pause(add_seconds(run.database.now(), pause))
+        raise run.lifecycle.pause(add_seconds(run.database.now(), pause))
 
     def _check_bookkeeping(self) -> None:
         """Decode the JSON that dura has stored for its own use, to find damaged data before the function runs.
@@ -347,12 +347,12 @@ class Preconditions:
                 None if task.rate is None else task.rate.demand(task.key_of(task.rate, args, kwargs))
             )
         except (Unfit, InvalidValue) as error:
-            if run.unfit_values is not None and isinstance(error, Unfit) and task.takes_context:
-                placeholder = run.unfit_values.placeholder(error)
+            if run.values.unfit is not None and isinstance(error, Unfit) and task.takes_context:
+                placeholder = run.values.unfit.placeholder(error)
                 if found := arguments_that_fit(task.parameters, params, placeholder):
                     (self._args, self._kwargs), self._rules, self._demand = found, _ONLY_UNDOES, None
                     return
-            raise run.leave_to_others(error) from error
+            raise run.lifecycle.leave_to_others(error) from error
 
     def _keep_defaults(self) -> None:
         """Store the defaults that the task lacks, since it was spawned by name or its function has a new parameter."""
@@ -361,7 +361,7 @@ class Preconditions:
         is_lacking = defaults.values.keys() - stored.keys() - (params or {}).keys()
         if is_lacking and not run.is_dry:
             text = defaults.to_store(params, stored)
-            run.write(partial(keep_defaults, holder=run.holder, defaults=text))
+            run.store.write(partial(keep_defaults, holder=run.holder, defaults=text))
 
     def _fill_in(self) -> None:
         """Store the definition's options with a task that was spawned without them, for example by name.
@@ -371,9 +371,9 @@ class Preconditions:
         if self._rules.limit_key is not None:
             self._keep_order()
         run = self._run
-        run.claim.note_deadline(run.write(partial(fill_in, holder=run.holder, rules=self._rules)))
+        run.claim.note_deadline(run.store.write(partial(fill_in, holder=run.holder, rules=self._rules)))
         if self._rules.limit_key is not None:
-            raise self._run.park()
+            raise self._run.lifecycle.park()
 
     def _keep_order(self) -> None:
         """Wait until the tasks that were spawned by name before this one have their limit, or else put it back."""
@@ -383,17 +383,17 @@ class Preconditions:
         names = [name for name, task in run.definition.app.tasks.items() if task.definition.limit]
         ahead = partial(states_ahead, run_id=run.holder.run_id, queue=run.claim.task.queue, names=names)
         for _ in range(_LOOKS_PER_TURN):
-            if not (states := run.read(partial(ahead, now=run.database.now()))):
+            if not (states := run.store.read(partial(ahead, now=run.database.now()))):
                 return
             if State.PENDING in states:
                 break  # That task may need this worker.
             sleep(_LOOK_SECONDS)
-        run.write(partial(put_back, holder=run.holder))
-        raise run.park()
+        run.store.write(partial(put_back, holder=run.holder))
+        raise run.lifecycle.park()
 
     def _check_deadline(self) -> None:
         if self._run.claim.deadline_at:
-            self._run.check_deadline()
+            self._run.failures.check_deadline()
 
     def _follow_limit(self) -> None:
         """Apply a concurrency limit that was added or lowered after the spawn, unless the task has already begun."""
@@ -412,10 +412,12 @@ class Preconditions:
                 error,
             )
             return
-        if run.read(partial(lacks_limit, task_id=run.task_id, key=key, count=limit.count)) and run.write(
+        if run.store.read(
+            partial(lacks_limit, task_id=run.task_id, key=key, count=limit.count)
+        ) and run.store.write(
             partial(apply_limit, holder=run.holder, rules=run.definition.rules(self._args, self._kwargs))
         ):
-            raise run.park()
+            raise run.lifecycle.park()
 
     def _wait_for_timed_out_call(self) -> None:
         """Postpone a retry while the function that overran the task's timeout is still executing.
@@ -430,10 +432,10 @@ class Preconditions:
             until = next_check(run, executing)
             if until is None:
                 error = TimeoutError(f"task {run.definition.name} {_STILL_RUNNING}")
-                run.note_failure(None, error)
-                raise run.fail_for_good(error, undone=True)
+                run.failures.note_failure(None, error)
+                raise run.failures.fail_for_good(error, undone=True)
         if until is not None:
-            raise run.pause(until)
+            raise run.lifecycle.pause(until)
 
     def _wait_for_rate(self) -> None:
         if self._demand is not None:
@@ -441,8 +443,13 @@ class Preconditions:
 
     def _begin_again(self) -> None:
         """Withdraw the stream items of an earlier call of a function without a context, which repeats its work."""
-        if self._run.outbox is not None:
-            self._run.guarded(self._run.outbox.withdraw, BETWEEN_STEPS)
+        if self._run.store.outbox is not None:
+            self._run.store.guarded(self._run.store.outbox.withdraw, BETWEEN_STEPS)
+
+
+def end_trial(run: Execution) -> None:
+    """If a run that has ended was suspected of crashes, let the other suspects of this process begin."""
+    _trials.pop(run, None)
 
 
 @lru_cache(maxsize=10_000)
@@ -458,10 +465,10 @@ def _extend_lease_after_freeze(run: Execution) -> None:
     every pool would lose the run in the same way.
     """
     task, seconds = run.claim.task, run.claim.lease_seconds
-    number = pool_number(run.read(partial(lost_by, run_id=task.run_id)))
-    if seconds and number and run.guarded(run.database.is_alive, number):
+    number = pool_number(run.store.read(partial(lost_by, run_id=task.run_id)))
+    if seconds and number and run.store.guarded(run.database.is_alive, number):
         seconds *= 2 ** min(task.reclaims, _MAX_LEASE_DOUBLINGS)
-        run.write(lambda tx: renew_lease(tx, task.run_id, run.holder.token, seconds))
+        run.store.write(lambda tx: renew_lease(tx, task.run_id, run.holder.token, seconds))
 
 
 def _give_up(run: Execution, deaths: Deaths) -> Stop:
@@ -482,15 +489,15 @@ def _give_up(run: Execution, deaths: Deaths) -> Stop:
             "timeout, then requeue the task."
         )
     if ending is None:
-        return run.fail_for_good(PoisonRun(f"{died} {advice}"), undone=False)
+        return run.failures.fail_for_good(PoisonRun(f"{died} {advice}"), undone=False)
     error = PoisonRun(
         f"{died} The last crash happened while the task was being replayed to run its undo steps, so they "
         f"may not have run. {advice}"
     )
-    run.error = error
+    run.failures.note_error(error)
     log_failure(task.name, task.task_id, with_type(error))
     facts = {failure_reasons.FINAL: True, failure_reasons.CAUSE: ending.reason or None}
-    return run.stop(Settlement.final_failure(task, reason_of(task, error, facts), undone=True))
+    return run.lifecycle.stop(Settlement.final_failure(task, reason_of(task, error, facts), undone=True))
 
 
 def _enter(run: Execution, trial: _Trial) -> float | None:
@@ -501,10 +508,9 @@ def _enter(run: Execution, trial: _Trial) -> float | None:
     """
     for other, (place, began, seconds) in _trials.copy().items():
         is_over = trial.began >= began + (seconds if run.definition.crashes is None else _MAX_TRIAL_SECONDS)
-        if place == trial.place and not (is_over or other.replay.finished or other.stopped):
+        if place == trial.place and not (is_over or other.replay.finished or other.lifecycle.stopped):
             return began
     _trials[run] = trial
-    run.end_trial = partial(_trials.pop, run, None)
     return None
 
 

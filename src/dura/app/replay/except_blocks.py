@@ -10,7 +10,7 @@ class ExceptBlocks:
     """Records which failure each call of a run was made to handle. It is created when the first call fails."""
 
     def __init__(self) -> None:
-        self.latest_failure = ""
+        self._latest_failure = ""
         """Name of the call that failed most recently."""
         self.handled: dict[str, str] = {}
         """Maps each call made in an `except` or `finally` block to the failed call that led to the block."""
@@ -20,13 +20,17 @@ class ExceptBlocks:
         Holding the error itself would keep its frames alive.
         """
 
+    def note_failure(self, name: str) -> None:
+        """Record that the call `name` has failed."""
+        self._latest_failure = name
+
     def note_call(self, name: str) -> None:
         """Record which failure, if any, is being handled while the call `name` is made.
 
         This reads `sys.exception()`, so it must run in the code that makes or awaits the call.
         """
         self._sources = {
-            id(error): failed_step_of(error) or self._sources.get(id(error), self.latest_failure)
+            id(error): failed_step_of(error) or self._sources.get(id(error), self._latest_failure)
             for error in _errors_of_calls(sys.exception(), set())
         }
         if innermost := next(iter(self._sources.values()), None):

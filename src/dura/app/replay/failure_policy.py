@@ -241,11 +241,18 @@ class Exits:
     next block.
     """
 
-    def __init__(self, replay: Replay, give_up_on: GiveUpOn, *, asks: bool = False) -> None:
+    def __init__(
+        self,
+        replay: Replay,
+        give_up_on: GiveUpOn,
+        *,
+        asks: bool = False,
+        note_left: Callable[[str], None] | None = None,
+    ) -> None:
         self._replay, self._give_up_on, self._asks = replay, give_up_on, asks
         self._blocks: list[Exit] = []
         """The unfinished blocks, in the order in which they were entered."""
-        self.note_left: Callable[[str], None] | None = None
+        self._note_left = note_left
         """Gets the step of each block that the function has left, if that step will run with the undo steps."""
 
     def enter(self, step: str, call: Callable[[], Any]) -> Exit:
@@ -309,8 +316,8 @@ class Exits:
         self._blocks.remove(block)
         if (calls := self._may_call(block)) or block.has_run:
             self._replay.undos.release(block.step)
-        elif self.note_left is not None:
-            self.note_left(block.step)
+        elif self._note_left is not None:
+            self._note_left(block.step)
         if calls:
             yield block
 

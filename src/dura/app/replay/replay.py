@@ -106,8 +106,6 @@ class Replay:
     )  # fmt: skip
 
     names: StepNames = on_first_use(StepNames)
-    task_waits: dict[str, tuple[str, str]] = on_first_use(dict)
-    """The event of each wait for other tasks that an ordinary function has made, by the wait's name."""
     _unchecked: set[str] = on_first_use(set)
     """The calls that changed code may not be allowed to make, so that no later run may take them for begun."""
     _answers: dict[str, bool] = on_first_use(dict)
@@ -168,6 +166,11 @@ class Replay:
         return self._seen_at
 
     # --- the phase ----------------------------------------------------------------------------------------------------
+
+    @property
+    def collects_undos(self) -> bool:
+        """Whether the function is being replayed only to register its undo steps again."""
+        return self.phase is COLLECTING_UNDOS
 
     def end(self) -> None:
         """End the execution, so that the function can make no further calls."""
@@ -411,7 +414,7 @@ class Replay:
         """
         if has_failed := kind in RAISING:
             self._handlers = self._handlers or ExceptBlocks()
-            self._handlers.latest_failure = step
+            self._handlers.note_failure(step)
         if self._requeued is not None:
             self._requeued.note(step, self.names.key_name(step), has_failed=has_failed, moves_on=moves_on)
 
@@ -428,6 +431,10 @@ class Replay:
     def record_attempts(self, step: str, attempts: Attempts) -> None:
         """Update the history with a step's attempt counters, after they have been committed."""
         self.history.attempts[step] = attempts
+
+    def note_series(self, name: str) -> None:
+        """Record that the store may have spawns of the series `name` from now on."""
+        self.history.series.setdefault(name, [])
 
     def forget_wait(self, name: str) -> None:
         """Forget a stored wait that precedes the task's function, because this run has dealt with it."""

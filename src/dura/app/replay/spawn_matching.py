@@ -21,7 +21,7 @@ does anything new, or ends. A send, and any call in a transaction, has to be dec
 import json
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from heapq import heappush, heapreplace
 from itertools import count, starmap
@@ -32,7 +32,6 @@ from dura.base.runtime.locks import RLock
 from dura.base.states import Handling, OutcomeKind
 from dura.errors import InvalidValue, Unfit
 from dura.records.step_outcomes import Numbered, child_in
-from dura.store.spawning.child_tasks import Effect
 from dura.store.spawning.new_task import NewTask
 from dura.values.stored_json import decode, encode, may_have_notes, with_deep_stack, without_notes
 
@@ -73,6 +72,10 @@ class Call:
         params = self.params if has_params else None
         return Numbered(self.step, self.series, self.number, handling, params, made_in, self.in_step)
 
+    def repeat(self, step: str, task_id: str) -> None:  # noqa: ARG002 - a send has no task
+        """Give the call the record of an earlier one."""
+        self.step, self.is_repeated = step, True
+
     def mismatch(self) -> Unfit:
         """Return the error for a call that may be an earlier one with other arguments."""
         return Unfit(
@@ -101,6 +104,31 @@ class Spawn(Call):
     place: int | None = None
     """If the call was left undecided, the number of calls that the function had made before it."""
 
+    def prepare(self, prepare: Callable[[NewTask], NewTask]) -> None:
+        """Give the task its final form, because the spawn has no child yet."""
+        self.new = prepare(self.new)
+
+    def join_transaction(self, attempt: str | None) -> None:
+        """Record that the call is made in a transaction. `attempt` is None if dura sees how that ends."""
+        self.may_be_rolled_back, self.attempt = True, attempt
+
+    def make_effect(self, series: str, kind: OutcomeKind, attempt: str, in_step: str | None) -> None:
+        """Record that the call is made by code that no replay comes back to."""
+        self.series, self.kind, self.attempt, self.in_step = series, kind, attempt, in_step
+        self.in_handler = False
+
+    def name_effect(self, number: int) -> None:
+        """Give a call of `make_effect` its place in its series."""
+        self.number, self.step, self.was = number, step_name(self.series, number), None
+
+    def repeat(self, step: str, task_id: str) -> None:
+        """Give the call the record and the child of an earlier one."""
+        self.step, self.task_id, self.is_repeated = step, task_id, True
+
+    def note_stored(self, step: str, task_id: str) -> None:
+        """Record the name and the child that the store has given the call."""
+        self.step, self.task_id = step, task_id
+
     def mismatch(self) -> Unfit:
         """Return the error for a call that may be an earlier one with other arguments."""
         return Unfit(
@@ -110,7 +138,7 @@ class Spawn(Call):
         )
 
 
-class Spawns:
+class SpawnMatcher:
     """Matches the spawns and sends between the steps of one execution with the records of earlier runs.
 
     Any thread may call the methods. They raise `Unfit` if a call may be an earlier one with other arguments.
@@ -339,48 +367,6 @@ class Spawns:
                 "`task.options(key=...).spawn(...)`."
             )
         self._replay.begin(step)
-
-
-class EarlierSpawns:
-    """The spawns of one series that earlier attempts have stored."""
-
-    def __init__(self, records: Sequence[Effect], attempt: str) -> None:
-        self.numbers = count(max((each.number for each in records), default=0) + 1)
-        self.children = {each.step: each.child_id for each in records}
-        others = [each for each in records if each.made_in != attempt]
-        self.all = ByParams([(each.params, each.step) for each in others])
-        self.used: dict[int, int] = {}
-        """How many spawns of each group of `all` this attempt has got, by the id of the group."""
-
-
-@dataclass(slots=True, eq=False)
-class Effects:
-    """The spawns and sends of one call of a step, or of a function that is not replayed."""
-
-    scope: str
-    """The prefix for the names of the records."""
-    attempt: str
-    """A text that tells this call of the code from all others of the task."""
-    is_retry: bool
-    """Whether the code may have run before."""
-    skips: bool
-    """Whether the code skips the spawns and sends that equal those of an earlier attempt."""
-    step: str | None
-    """The first name of the step whose call this is."""
-    earlier: dict[str, EarlierSpawns] = field(default_factory=dict)
-    messages: dict[str, set[tuple[str, str, str | None]]] = field(default_factory=dict)
-    """What earlier attempts have sent, by receiver."""
-    _keyed: dict[str, Spawn] = field(default_factory=dict)
-    _counts: dict[str, Iterator[int]] = field(default_factory=dict)
-
-    def first_with_key(self, spawn: Spawn) -> Spawn:
-        """Return the first call of this attempt that had the key of `spawn`, or else `spawn`."""
-        key = spawn.new.idempotency_key
-        return spawn if key is None or spawn.new.new_if_ended else self._keyed.setdefault(key, spawn)
-
-    def count(self, call: str) -> int:
-        """Return 1 for the first call with this text, 2 for the next, and so on."""
-        return next(self._counts.setdefault(call, count(1)))
 
 
 class Series:

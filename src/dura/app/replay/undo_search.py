@@ -6,10 +6,10 @@ function may have registered further ones.
 """
 
 from dura.app.definitions.step_options import Undo
-from dura.app.replay.replay import COLLECTING_UNDOS, Replay, Stop
+from dura.app.replay.replay import COLLECTING_UNDOS, SKIPPED, Replay, Stop
 from dura.app.replay.requeued_calls import MAX_OPEN_CALLS
 from dura.records.constants import NOT_STEPS
-from dura.records.step_outcomes import Owed
+from dura.records.step_outcomes import Owed, Stored
 
 # --- the search -------------------------------------------------------------------------------------------------------
 
@@ -41,6 +41,13 @@ def skip(replay: Replay, name: str) -> bool:
     if is_past_the_end and not replay.unreached():
         return False
     return replay.skipping.skip(name, is_past_the_end=is_past_the_end)
+
+
+def skip_or_stop(replay: Replay, name: str) -> Stored:
+    """Return `SKIPPED` for a call that this replay must not make, or raise `Stop` to end the replay."""
+    if not skip(replay, name):
+        raise Stop
+    return SKIPPED
 
 
 def has_all_undos(replay: Replay) -> bool:

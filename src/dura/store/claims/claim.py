@@ -25,6 +25,7 @@ lazy import asyncio
 from dura.db.backend import Backend
 from dura.db.concurrency.current_claim import claim_variable
 from dura.records import ClaimedTask, TaskRef
+from dura.records.step_outcomes import Provenance
 from dura.store.claims.claim_runs import ClaimRow
 from dura.store.claims.engine_calls import CACHE_SECONDS, EngineCalls, StepCache
 from dura.store.claims.leases import next_renewal
@@ -85,34 +86,55 @@ class Pool(Protocol):
         """
 
 
-class Run(Protocol):
-    """The interface through which a worker uses the current run of an `@app.task` function."""
+class RunLifecycle(Protocol):
+    """How far the execution of an `@app.task` function has come."""
 
-    def keyed(self, new: NewTask) -> NewTask:
-        """Return `new` with an idempotency key, if the same call in a later run must not spawn the task again."""
-
-    def spawn_by_name(self, engine: Any, tasks: list[NewTask], insert: Any) -> list[TaskRef] | None:
-        """Make the spawns of `engine` between steps, or return None if the calling code is anywhere else."""
-
-    def is_replayed(self) -> bool:
-        """Whether the calling code is between the steps of a task with a context."""
-
-    def require_step(self, call: str) -> None:
-        """Raise `InvalidValue` if the calling code is between steps, where each replay would repeat `call`."""
-
-    @property
-    def stopped(self) -> bool:
-        """Whether this execution has ended, so that any further call of the context raises `Stop`."""
-
-    @property
-    def is_released(self) -> bool:
-        """Whether the task's function has ended."""
+    stopped: bool
+    """Whether this execution has ended, so that any further call of the context raises `Stop`."""
+    is_released: bool
+    """Whether the task's function has ended."""
 
     def pause(self) -> BaseException:
         """End the run so that a worker resumes it. Returns the exception that ends the function."""
 
     def expire(self) -> None:
         """End the run, because its deadline has passed. It does not block, and may be called again."""
+
+
+class RunCaller(Protocol):
+    """Where in such an execution the calling code is."""
+
+    def is_replayed(self) -> bool:
+        """Whether the calling code is between the steps of a task with a context."""
+
+
+class RunSpawns(Protocol):
+    """The spawns of such an execution."""
+
+    def keyed(self, new: NewTask) -> NewTask:
+        """Return `new` with an idempotency key, if the same call in a later run must not spawn the task again."""
+
+
+class Run(Protocol):
+    """The interface through which a worker uses the `Execution` of an `@app.task` function."""
+
+    @property
+    def lifecycle(self) -> RunLifecycle:
+        """Whether the execution has ended."""
+
+    @property
+    def caller(self) -> RunCaller:
+        """Where the calling code is."""
+
+    @property
+    def spawns(self) -> RunSpawns:
+        """The execution's spawns."""
+
+    def spawn_by_name(self, engine: Any, tasks: list[NewTask], insert: Any) -> list[TaskRef] | None:
+        """Make the spawns of `engine` between steps, or return None if the calling code is anywhere else."""
+
+    def require_step(self, call: str) -> None:
+        """Raise `InvalidValue` if the calling code is between steps, where each replay would repeat `call`."""
 
     def report(self) -> None:
         """Call the final hooks, if the task has ended. It raises nothing."""
@@ -207,7 +229,7 @@ class Claim:
         """Whether the calling code is part of the handler, and an error in it would make a retry repeat its effects."""
         if not self.handler.thread or self.ended or self.has_outlived_pool or self.policy is not None:
             return False
-        return self.run is None or not (self.run.stopped or self.run.is_replayed())
+        return self.run is None or not (self.run.lifecycle.stopped or self.run.caller.is_replayed())
 
     def is_cut_off(self) -> bool:
         """Whether the run has outlived its pool, and Python has begun to exit.
@@ -264,21 +286,20 @@ class Claim:
         step: str,
         value: str,
         began: float | None,
-        code: str | None = None,
-        role: str | None = None,
+        provenance: Provenance | None = None,
         *,
         cached: bool = True,
     ) -> Result:
         """Build the `Result` that `keep_all` needs to store a step's JSON result.
 
         `began` is the engine's stopwatch time at which the step's function was called, or None if it is unknown.
-        `code` and `role` are those of the step's `Provenance`.
         """
         self.handler.note_move(now := database.stopwatch())
         took = None if began is None else round((now - began) * 1e6)
         if self.lease_seconds is not None and not self.renew_at:
             self.renew_at = next_renewal(self.expires_at, self.lease_seconds)
         run_id, token, _ = holder
+        code, role, _ = provenance or (None, None, None)
         return Result(
             step, value, run_id, task_id, token, cached, self.lease_seconds, self.renew_at, took, code, role
         )
@@ -396,8 +417,8 @@ def stop_if_cut_off() -> None:
     dura's own writes after the handler has ended are allowed, since they return the run to the queue.
     """
     if (claim := current.get()) is not None and claim.is_cut_off():
-        if claim.run is not None and not claim.run.is_released:
-            raise claim.run.pause()
+        if claim.run is not None and not claim.run.lifecycle.is_released:
+            raise claim.run.lifecycle.pause()
         if claim.run is None and claim.handler.thread and not claim.has_called:
             raise SystemExit(CUT_OFF)  # A plain handler has no run to pause.
 
@@ -408,7 +429,7 @@ def with_replay_keys(tasks: list[NewTask]) -> list[NewTask]:
     Outside an `@app.task` function, the tasks are returned unchanged.
     """
     claim = current.get()
-    return tasks if claim is None or claim.run is None else list(map(claim.run.keyed, tasks))
+    return tasks if claim is None or claim.run is None else list(map(claim.run.spawns.keyed, tasks))
 
 
 def _keep_threads_from_inheriting(claim: Claim) -> None:

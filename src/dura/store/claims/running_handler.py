@@ -7,8 +7,6 @@ from threading import get_ident
 from typing import Any, NamedTuple, Protocol
 lazy import asyncio
 
-from dura.records.step_outcomes import Provenance
-
 type AsyncTask = asyncio.Task[Any]
 """An alias, because a dataclass or a protocol evaluates its annotations, which would import asyncio."""
 
@@ -22,21 +20,21 @@ class ExecutingStep(Protocol):
     """When the call began, in seconds on the engine's stopwatch."""
     thread: int
     async_task: AsyncTask | None
-    has_returned: bool
-    is_abandoned: bool
     is_poll: bool
+
+    @property
+    def has_returned(self) -> bool:
+        """Whether the call is over."""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the run has stopped waiting for the call."""
 
     def first_name(self) -> str:
         """Return the step's name from before any rename. The step's idempotency key is derived from it."""
 
     def count(self) -> tuple[int, int]:
         """Return the number of this attempt, counted from 1, and the number of attempts that the step is allowed."""
-
-    def provenance(self) -> Provenance | None:
-        """Return what is stored with the step's outcome about its code, or None for a poll."""
-
-    def result_form(self) -> str | None:
-        """Return the JSON Schema of the step's result, which is stored with a failed call."""
 
 
 class Listening(NamedTuple):

@@ -480,7 +480,7 @@ def unstored_calls(connection: Connection, task_id: str, until: str) -> Iterator
 
 
 def _is_key_of(key: str | None, task_id: str, restarts: int, *parts: str) -> bool:
-    """Whether `Execution.next_key` has made this key from these parts, outside of any step."""
+    """Whether `Spawns.next_key` has made this key from these parts, outside of any step."""
     call = sha256(json.dumps([task_id, restarts, "", *parts]).encode()).hexdigest()[:32]
     return key is not None and key.startswith(call)
 

@@ -92,7 +92,7 @@ class RunWatch:
         for claim in self._executing.copy():
             run, deadline = claim.run, claim.deadline_at
             if run is not None and deadline and self._engine.database.now() >= deadline:
-                run.expire()
+                run.lifecycle.expire()
 
     def _tell_async_runs(self) -> None:
         """Interrupt async runs that were cancelled or lost their claims, and wake those whose waits are over.

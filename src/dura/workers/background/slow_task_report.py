@@ -259,6 +259,10 @@ def _is_stopping(claim: Claim) -> bool:
     run = claim.run
     return (
         claim.handler.async_task is None
-        and (claim.engine_calls.signalled if run is None else run.stopped and not run.is_released)
+        and (
+            claim.engine_calls.signalled
+            if run is None
+            else run.lifecycle.stopped and not run.lifecycle.is_released
+        )
         and all(step.has_returned for step in claim.handler.steps.copy().values())
     )

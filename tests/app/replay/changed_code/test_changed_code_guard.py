@@ -24,7 +24,7 @@ from dura import (
     StepFailed,
     process_task,
 )
-from dura.app.execution.aio import pending_calls
+from dura.app.execution.aio import replay_gaps
 from dura.app.execution.steps import changed_code_guard
 from dura.testing import UnsafeDeploy, check_deploy
 from support.processes.waiting import wait_until
@@ -355,7 +355,7 @@ def test_a_task_that_waits_for_corrected_code_can_be_cancelled_and_undone(shop):
 
 
 def test_a_renamed_step_is_found_in_a_branch_beside_the_tasks_wait(app, sandbox, monkeypatch):
-    monkeypatch.setattr(pending_calls, "_PATIENCE", 0.01)
+    monkeypatch.setattr(replay_gaps, "_PATIENCE", 0.01)
     shop, body = Shop(app, sandbox, "async"), 'await asyncio.gather(ctx.sleep("packing", "1m"), {})'
     shop.start(body.format(CHARGE.removeprefix("await ")))
     shop.deploy(body.format(PAY.removeprefix("await ")))
@@ -363,7 +363,7 @@ def test_a_renamed_step_is_found_in_a_branch_beside_the_tasks_wait(app, sandbox,
 
 
 def test_a_renamed_step_that_a_failed_run_has_not_begun_is_still_new(app, sandbox, monkeypatch):
-    monkeypatch.setattr(pending_calls, "_PATIENCE", 0.01)
+    monkeypatch.setattr(replay_gaps, "_PATIENCE", 0.01)
     shop = Shop(app, sandbox, "async")
     shop.start(lines(undo("refund"), CHARGE, SLEEP))
     body = f"""

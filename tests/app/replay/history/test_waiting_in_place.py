@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, DurableEngine, Handle, Heartbeat
-from dura.app.execution import wait_calls
+from dura.app.execution.waits.waits import Waits
 from dura.db.concurrency.work_signal import WorkSignal
 from dura.testing import Sandbox
 from dura.workers import worker
@@ -27,7 +27,7 @@ TURNS = 10
 def endless_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """No stay ends because the machine is slow, so a run that leaves has another reason."""
     hurry(monkeypatch)
-    monkeypatch.setattr("dura.app.execution.wait_calls._LONG_HISTORY", LONG)
+    monkeypatch.setattr("dura.app.execution.waits.waits._LONG_HISTORY", LONG)
     for name in ("_PARKING_SECONDS", "_MAX_STAY_SECONDS", "_LEASE_PART"):
         monkeypatch.setattr(worker, name, 600.0)
 
@@ -135,9 +135,9 @@ def test_a_stay_ends_with_an_event_a_timeout_or_a_short_sleep(
 def test_a_stay_writes_twice_however_often_it_is_woken(
     shop: Dura, path: Address, done: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    looks, reads, look, is_over = [], [], wait_calls._look, wait_calls._is_stay_over
-    monkeypatch.setattr(wait_calls, "_look", lambda *args, **how: looks.append(1) or look(*args, **how))
-    monkeypatch.setattr(wait_calls, "_is_stay_over", lambda *args: reads.append(1) or is_over(*args))
+    looks, reads, look, is_over = [], [], Waits._look, Waits._is_stay_over
+    monkeypatch.setattr(Waits, "_look", lambda *args, **how: looks.append(1) or look(*args, **how))
+    monkeypatch.setattr(Waits, "_is_stay_over", lambda *args: reads.append(1) or is_over(*args))
     listen = listener(shop, done)
     with pool(shop, 1):
         handle = listen.spawn()

@@ -15,10 +15,9 @@ from pathlib import Path
 
 import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AlreadyAnswered, AsyncContext, Dura, Step
-from dura.app.execution.steps.retries import postpone
-from dura.app.execution.steps.save_outcome import save_outcomes
-from dura.app.execution.steps.step_attempt import begin_once, permit_call
-from dura.app.execution.wait_calls import _look
+from dura.app.execution.steps.steps import Steps
+from dura.app.execution.steps.steps_in_doubt import permit_call
+from dura.app.execution.waits.waits import Waits
 from dura.store.claims import crash_blame
 from support.processes.patching import replace_function
 from support.processes.waiting import wait_until
@@ -54,8 +53,9 @@ def work(number: int, *, dies: bool) -> None:
 
         return call
 
-    for function in (begin_once, postpone, _look, permit_call, save_outcomes):
-        replace_function(function, between_points(function))
+    for owner, name in ((Steps, "begin_once"), (Steps, "postpone"), (Steps, "save_all"), (Waits, "_look")):
+        setattr(owner, name, between_points(getattr(owner, name)))
+    replace_function(permit_call, between_points(permit_call))
 
     def charge() -> str:
         note("call")

@@ -26,8 +26,8 @@ EXPECTED = {
     "before begin_once, 1": "call answer call",
     "after begin_once, 1": "call answer answer call",
     "in the call, 2": "call answer call answer call",
-    "before save_outcomes, 2": "call answer call answer call",
-    "after save_outcomes, 2": "call answer call",
+    "before save_all, 2": "call answer call answer call",
+    "after save_all, 2": "call answer call",
 }
 """By the point of the kill and the number of calls until then."""
 

@@ -290,7 +290,7 @@ def test_many_slow_runs_are_written_a_part_at_a_time(
     for token in range(700):
         claim = claim_of(engine.database, replace(task, claim_token=token))
         claim.enter(options.executing, engine.database.stopwatch())
-        claim.thread = 1
+        claim.handler.thread = 1
     watch, counts = slow_task_report.Activity(options), []
     clock.advance(5)
     for _ in range(2):

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dura import Context, Debounce, Limit, Step, process_task
-from dura.app.execution.steps import save_outcome
+from dura.app.execution import store_access
 from dura.base.states import State
 from dura.db.tables.task_counters import rebuild
 from dura.db.transaction import claims_version
@@ -34,7 +34,7 @@ CLAIMS = f"""
 
 @pytest.fixture(autouse=True)
 def _lasting_cache(monkeypatch):
-    monkeypatch.setattr(save_outcome, "monotonic", lambda: 0.0)
+    monkeypatch.setattr(store_access, "monotonic", lambda: 0.0)
 
 
 @pytest.fixture

@@ -427,7 +427,7 @@ def test_a_worker_that_has_lost_its_run_writes_nothing(
             assert app.engine.claim_task(worker_id="other")
 
     # As if another process did it, so that only the check in the transaction notices.
-    monkeypatch.setattr("dura.store.claims.claim.Claim.knows_unused", lambda *_: True)
+    monkeypatch.setattr("dura.app.execution.store_access.StoreAccess.is_live", lambda *_: True)
     handle = task_with(insert, Step("book", attempts=1), before=lose).spawn()
     sandbox.drain()
     assert handle.status() == ("cancelled" if loss == "cancelled" else "running")

@@ -22,7 +22,7 @@ from dura import (
 )
 from dura.app.execution.aio.call_runner import Work
 from dura.app.execution.failures.undo_steps import FamilyStop
-from dura.app.execution.steps import step_attempt
+from dura.app.execution.steps.steps import Steps
 from dura.testing import Sandbox
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
@@ -431,7 +431,7 @@ def test_the_race_of_a_childs_mark_with_its_cancellation(
 ):
     hurry(monkeypatch)
     marking, shipping, deciding = Gate(), Gate(), Gate()
-    before(monkeypatch, step_attempt, "mark_irreversible", marking.hold)
+    before(monkeypatch, Steps, "mark_irreversible", marking.hold)
     # A failed parent has looked for marks by then, and has not cancelled its child yet.
     before(monkeypatch, FamilyStop, "wait", deciding.hold)
     child = calling(

@@ -123,7 +123,7 @@ def test_a_deadline_between_a_step_and_the_next_line_keeps_the_refund(real, cloc
         ctx.step("charge", done.append, "charge")
         if not charged.is_set():
             charged.set()
-            wait_until(lambda: ctx._run.stopped)
+            wait_until(lambda: ctx._run.lifecycle.stopped)
         ctx.on_failure("refund", done.append, "refund")
         ctx.step("ship", done.append, "ship")
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from dura import ActionRefused, AsyncContext, GiveUp, Monitor, RetryAfter, Step
-from dura.app.execution.execution import current_attempt
+from dura.app.execution.calling_code import current_attempt
 from dura.cli import main
 from dura.monitor.problems import collect
 from dura.monitor.problems.failed_tasks import discrepancy_problems
@@ -69,7 +69,7 @@ def carrier(replies, how="step", step=SHIP):
     def send(*_):
         reply = left.pop(0)
         if reply == "stop":  # Like a crash, this ends the run and counts no failure.
-            raise current_attempt.get().run.pause()
+            raise current_attempt.get().run.lifecycle.pause()
         if reply != "nothing":
             raise {"lost": TimeoutError(), "busy": RetryAfter(1), "refused": GiveUp("409")}[reply]
 

@@ -22,7 +22,7 @@ from dura import (
     StepFailed,
     TaskFailed,
 )
-from dura.app.execution.failures import timeouts
+from dura.app.execution.steps import abandoned_calls
 from dura.base.text.display import short_id
 from dura.cli import main
 from dura.store.operators.audit_log import Actor
@@ -678,7 +678,7 @@ def test_the_refund_waits_for_a_function_that_has_outlived_its_deadline(path, do
 @pytest.mark.parametrize("then", ["returns in time", "returns late", "is not waited for"])
 def test_the_refund_waits_for_a_childs_step_that_has_timed_out(path, done, monkeypatch, then):
     app, may_end = Dura(path, ask_before_undo=False), threading.Event()
-    monkeypatch.setattr(timeouts, "ABANDONED_SECONDS", 600.0 if then == "returns in time" else 0.0)
+    monkeypatch.setattr(abandoned_calls, "ABANDONED_SECONDS", 600.0 if then == "returns in time" else 0.0)
 
     @app.task
     def child(ctx: Context) -> None:

@@ -19,7 +19,7 @@ LARGE = "x" * 100_000
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
     monkeypatch.setattr(outage_retry, "PAUSES", (0, 0))
-    monkeypatch.setattr("dura.app.execution.execution.retry_delay", lambda _: 0.0)
+    monkeypatch.setattr("dura.app.execution.failures.failures.retry_delay", lambda _: 0.0)
 
 
 @pytest.fixture

@@ -12,11 +12,12 @@ from typing import Any, Final, Literal
 
 from dura.app.definitions.hooks import Around
 from dura.app.definitions.inspect_function import returns_coroutine
-from dura.app.execution.execution import current_attempt
+from dura.app.execution.calling_code import current_attempt
 from dura.app.execution.failures.timeouts import warn_of_caught_timeout
 from dura.app.execution.steps.retries import Retry, cancelled_step_failed
-from dura.app.execution.steps.save_outcome import confirm_claims, is_only_overdue
-from dura.app.execution.steps.step_attempt import Attempt, permit_call
+from dura.app.execution.steps.step_attempt import Attempt
+from dura.app.execution.steps.steps import Steps
+from dura.app.execution.steps.steps_in_doubt import permit_call
 from dura.app.replay.replay import Stop
 from dura.base.clock import monotonic
 from dura.base.runtime.threads import is_on_borrowed_loop
@@ -52,7 +53,7 @@ class AsyncAttempt(Attempt):
         self._interrupted = True
         # Tell the step's threads to give up, except in an `on_exit` step or a stopped run. A run may have
         # stopped only because of an outage, and a thread's result may then still be needed.
-        if not (self.run.stopped or self.step.is_exit):
+        if not (self.run.lifecycle.stopped or self.step.is_exit):
             self._is_called_off = True
 
     def is_given_up(self) -> bool:
@@ -68,7 +69,11 @@ class AsyncAttempt(Attempt):
         self._store, step = store, self.step
         try:
             commits = step.options is not None and (step.is_once or step.is_irreversible)
-            must_check = commits or self.run.has_causes or not (self.is_clear() or await self._is_confirmed())
+            must_check = (
+                commits
+                or self.run.values.has_rebuilt_errors
+                or not (self.is_clear() or await self._is_confirmed())
+            )
             if must_check and (found := await store(self.check)) is not None:
                 return found  # type: ignore[no-any-return]
             if self._interrupted:
@@ -96,16 +101,16 @@ class AsyncAttempt(Attempt):
     async def _is_confirmed(self) -> bool:
         """Whether `is_clear` holds after a read that the pool's runs share. On a busy loop, many need that read."""
         step, store = self.step, self._store
-        if step.poll or step.demand or type(store) is not StoreCalls or not is_only_overdue(self.run):
+        if step.poll or step.demand or type(store) is not StoreCalls or not self.run.steps.is_only_overdue():
             return False
-        await store.together(confirm_claims, self.run)
+        await store.together(Steps.confirm_claims, self.run.steps)
         return self.is_clear()
 
     async def _handle(self, raised: BaseException) -> Result:
         """Record what the step's function has raised. That may be a `CancelledError` which dura did not cause."""
         error = raised.error if isinstance(raised, Carried) else raised
         try:
-            if isinstance(raised, Stop) and (self.is_abandoned or not self.run.is_failure(raised)):
+            if isinstance(raised, Stop) and (self.is_abandoned or not self.run.lifecycle.is_failure(raised)):
                 return STOPPED
             if not (_ends_program(raised) or self._interrupted):
                 return await self._store(self.failed, error)  # type: ignore[no-any-return]
@@ -113,7 +118,7 @@ class AsyncAttempt(Attempt):
                 await self._store(cancelled_step_failed, self.run, self.step, error)
             return None
         finally:
-            del raised, error  # See `Execution.let_go`.
+            del raised, error  # See `Failures.let_go`.
 
     def _is_wanted(self) -> bool:
         return not self._interrupted
@@ -133,7 +138,7 @@ class AsyncAttempt(Attempt):
         try:
             result = await work
         finally:
-            del work  # Break a reference cycle. See `Execution.let_go`.
+            del work  # Break a reference cycle. See `Failures.let_go`.
         if result is None or isinstance(result, Stored):
             return result
         current_attempt.set(self)
@@ -196,7 +201,7 @@ class AsyncAttempt(Attempt):
                 await self._store(end_with_descendants, running)
             raise self.too_slow(seconds) from None
         finally:
-            del limit  # It refers to the asyncio task, which forms a reference cycle. See `Execution.let_go`.
+            del limit  # It refers to the asyncio task, which forms a reference cycle. See `Failures.let_go`.
         return outcome
 
 
@@ -278,7 +283,7 @@ def _on_thread(function: Callable[[], Any], context: Context) -> asyncio.Future[
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Any] = loop.create_future()
-    # Pass the future in a list, so that the thread's frames do not keep it alive. See `Execution.let_go`.
+    # Pass the future in a list, so that the thread's frames do not keep it alive. See `Failures.let_go`.
     handed = [future]
 
     def finish(future: asyncio.Future[Any], set_outcome: Callable[[Any], None], outcome: Any) -> None:

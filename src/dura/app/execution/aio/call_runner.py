@@ -19,6 +19,7 @@ attributes. Any wait that it does not recognise wakes the run, which is only slo
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -30,22 +31,14 @@ from dura.app.definitions.step_options import StepCall
 from dura.app.execution.aio.async_step_attempt import STOPPED, AsyncAttempt, Result
 from dura.app.execution.aio.timers import Activity, ignore
 from dura.app.execution.execution import Execution
-from dura.app.execution.failures.timeouts import ABANDONED_SECONDS
+from dura.app.execution.steps.abandoned_calls import ABANDONED_SECONDS
 from dura.app.execution.steps.retries import Retry, pending_retry
-from dura.app.execution.steps.save_outcome import (
-    note_saved,
-    plain_result,
-    save_outcome,
-    save_outcome_alone,
-    save_outcomes,
-)
-from dura.app.execution.wait_calls import resolve_or_park
 from dura.base.clock import FOREVER, monotonic, seconds_between
 from dura.base.reserved_names import SLEEP, WaitKind
-from dura.base.states import OutcomeKind
+from dura.base.states import OutcomeKind, State
 from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
-from dura.errors import GiveUp
+from dura.errors import GiveUp, StoreError
 from dura.records.step_outcomes import CANCELLED, TIMED_OUT, Entry, Stored
 from dura.store.claims.running_handler import Listening
 from dura.store.steps.checkpoints import keep_all
@@ -101,10 +94,26 @@ class OpenCall:
     cancelled: bool = False
     timed_out: bool = False
     """Whether an asyncio timeout has cancelled the call."""
-    is_read: bool = False
-    """Whether a replay that collects undo steps has looked for the result of the task that this call waits for."""
+    _is_read: bool = False
     error: BaseException | None = None
     """The exception of the step's last attempt, if it has failed."""
+
+    def note_cancelled(self, *, by_timer: bool) -> None:
+        """Record that the function has cancelled the call."""
+        self.cancelled, self.timed_out = True, by_timer
+
+    def is_first_read(self) -> bool:
+        """Return True once, when a replay that collects undo steps looks for the result of the awaited task."""
+        was_read, self._is_read = self._is_read, True
+        return not was_read
+
+    def leave_host(self) -> None:
+        """Record that the asyncio task which has awaited the step can no longer execute it."""
+        self.host = None
+
+    def let_go(self) -> None:
+        """Break the reference cycles of a call that has returned. See `Failures.let_go`."""
+        self.error = self.host = None
 
 
 class Work:
@@ -138,12 +147,7 @@ class Work:
         self.unstored: dict[str, Entry] = {}
         self.is_catching_up = bool(run.replay.history.waits)
         """Whether waits may have ended while the task was suspended. They are checked before new steps begin."""
-        self.may_receive = True
-        """Whether the run may consume messages.
-
-        It is False once the function has returned or asked for a restart, because nothing would read the
-        message.
-        """
+        self._may_receive = True
         self._run, self._call, self._activity, self._stored, self._changed = (
             run,
             call,
@@ -182,7 +186,7 @@ class Work:
             # This step has a reservation under a rate limit, and the run has many waits. Treat the
             # reservation as one more wait, so that one query checks them all. Otherwise every replay would
             # make one query per step.
-            call.wait = self._run.wanted(call.name, call.step.demand.target, None)
+            call.wait = self._run.waits.wanted(call.name, call.step.demand.target, None)
             self.waiting[call.name], self._look_at = call, 0.0
         else:
             self.new[call.name] = call
@@ -207,6 +211,10 @@ class Work:
         """Mark a message as unread again, because the function cancelled the receive before it got the message."""
         self.unstored[name] = Entry(name, CANCELLED)
 
+    def allow_receiving(self, may_receive: bool) -> None:
+        """Say whether the run may consume messages. Once the function has returned, nothing would read them."""
+        self._may_receive = may_receive
+
     def is_receiving(self) -> bool:
         """Whether a call waits for a message."""
         return any(map(_is_receive, self.waiting.values()))
@@ -228,7 +236,7 @@ class Work:
             now = self._run.engine.database.now()
             for name in [name for name, (_, retry) in self.retrying.items() if retry.due_at <= now]:
                 self.new[name] = self.retrying.pop(name)[0]
-        if self.new and not self._run.is_draining():
+        if self.new and not self._run.lifecycle.is_draining():
             for name, call in self.new.items():
                 assert call.step is not None
                 assert call.variables is not None
@@ -254,7 +262,7 @@ class Work:
 
     def note_end(self, call: OpenCall, attempt: AsyncAttempt, result: Result) -> None:
         """Take the result of `AsyncAttempt.execute`, and wake the run."""
-        name, call.error, attempt.error = call.name, attempt.error, None
+        name, call.error = call.name, attempt.take_error()
         self.executing.pop(name, None)
         self._changed()
         if isinstance(result, Exception):
@@ -285,11 +293,11 @@ class Work:
         """
         attempts = [attempt for attempt, _ in self.executing.values()]
         spared = self._interrupt_soon([attempt for attempt in attempts if not attempt.step.is_irreversible])
-        if spared and not await self._call(self._run.is_cancelled_with_undos):
+        if spared and not await self._call(_is_cancelled_with_undos, self._run):
             for attempt in spared:
                 attempt.interrupt()
         may_finish = any(attempt.step.is_irreversible for attempt in attempts)
-        if may_finish and not await self._call(self._run.is_cancelled):
+        if may_finish and not await self._call(self._run.lifecycle.is_cancelled):
             self.interrupt()
 
     def expire(self) -> float:
@@ -321,7 +329,7 @@ class Work:
         """
         step, replay = attempt.step, self._run.replay
         may_be_undone = attempt.was_called and not step.is_irreversible and bool(replay.undos.registered)
-        return may_be_undone and replay.undos.receives_key(self._run.key_of(step.first_name))
+        return may_be_undone and replay.undos.receives_key(self._run.store.key_of(step.first_name))
 
     async def abandon(self) -> None:
         """Stop waiting for the steps that still execute."""
@@ -337,17 +345,17 @@ class Work:
         if len(entries) == 1 and entries[0].outcome is not None:
             await self._report({entries[0].step: await save_outcome_async(self._run, self._call, entries[0])})
         else:
-            await self._report(await self._call(save_outcomes, self._run, entries) if entries else {})
+            await self._report(await self._call(self._run.steps.save_all, entries) if entries else {})
         return True
 
     async def _report(self, outcomes: dict[str, Stored]) -> None:
         run = self._run
-        if run.committing:
+        if run.steps.committing:
             # Transaction steps commit their own outcomes, so only the store knows the order of all the
             # outcomes.
-            read = partial(outcomes_of, task_id=run.task_id, steps=[*outcomes, *run.committing])
-            outcomes = await self._call(run.read, read)
-            run.committing.difference_update(outcomes)
+            read = partial(outcomes_of, task_id=run.task_id, steps=[*outcomes, *run.steps.committing])
+            outcomes = await self._call(run.store.read, read)
+            run.steps.note_read_back(outcomes)
         for name, outcome in outcomes.items():
             self._stays_until = None
             self._stored(name, outcome)
@@ -413,13 +421,14 @@ class Work:
         if run.claim.handler.driver is not None:
             run.claim.handler.driver.listen(None)
         waits = [call.wait for call in calls.values() if call.wait is not None] + [
-            run.wanted(
+            run.waits.wanted(
                 name, SLEEP, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True
             )
             for name, timer in activity.named.items()
             if name not in run.replay.finished
         ]
-        activity.has_rung, self._look_at, self._due_at = False, began + _LOOK_SECONDS, FOREVER
+        activity.note_check()
+        self._look_at, self._due_at = began + _LOOK_SECONDS, FOREVER
         was_catching_up, self.is_catching_up = self.is_catching_up, False
         if not waits:
             return False
@@ -430,7 +439,7 @@ class Work:
         few = len(waits) <= _FEW_WAITS
         try:
             found: Look = await self._call(
-                partial(resolve_or_park, run, waits, parks=parks, until=self._retry_at(), first_only=few)
+                partial(run.waits.resolve_or_park, waits, parks=parks, until=self._retry_at(), first_only=few)
             )
         except Exception as error:
             if not calls:
@@ -468,7 +477,7 @@ class Work:
 
     def _watched(self) -> dict[str, OpenCall]:
         return {
-            name: call for name, call in self.waiting.items() if self.may_receive or not _is_receive(call)
+            name: call for name, call in self.waiting.items() if self._may_receive or not _is_receive(call)
         }
 
     async def rest(self, replay_seconds: float, *, is_cut: bool) -> float:
@@ -490,7 +499,9 @@ class Work:
                 return 0.0
             # An event cannot wake a run that sleeps until a retry. So if this run also waits for events,
             # schedule the next run at once. That run then suspends itself in a way that events can wake.
-            raise run.pause(None if has_work or has_events else min(self._retry_at(), self._due_at), failed)
+            raise run.lifecycle.pause(
+                None if has_work or has_events else min(self._retry_at(), self._due_at), failed
+            )
         stay = min(_PARKING_SECONDS + replay_seconds, _MAX_STAY_SECONDS)
         if self._stays_until is None:
             ends_soon = any(
@@ -542,14 +553,21 @@ class _Line:
         }
 
 
+def _is_cancelled_with_undos(run: Execution) -> bool:
+    """Whether the task was cancelled during this run, and its undo steps are to follow."""
+    with suppress(StoreError):
+        return run.lifecycle.is_cancelled() and run.engine.get_task(run.task_id).state == State.RUNNING
+    return False
+
+
 def _is_receive(call: OpenCall) -> bool:
     return call.wait is not None and call.wait.kind is WaitKind.MESSAGE
 
 
 def save_outcome_async(run: Execution, call: Call, entry: Entry) -> Awaitable[Stored]:
     """Store a step's outcome as `save_outcome` does, but without blocking the event loop."""
-    return keep_with_others(run, call, *entry, partial(save_outcome_alone, run, entry)) or call(
-        save_outcome, run, *entry
+    return keep_with_others(run, call, *entry, partial(run.steps.save_alone, entry)) or call(
+        run.steps.save, *entry
     )
 
 
@@ -569,15 +587,17 @@ def keep_with_others(
     """
     if (
         type(call) is not StoreCalls
-        or run.outbox
-        or (result := plain_result(run, step, outcome, was)) is None
+        or run.store.outbox
+        or (result := run.steps.plain_result(step, outcome, was)) is None
     ):
         return None
     return call.write(WriteRequest(keep_all, result), _if_kept, otherwise, run, outcome, claims_version.value)
 
 
 def _if_kept(request: WriteRequest[Any], run: Execution, outcome: Stored, version: int) -> Stored | None:
-    is_kept = request.error is None and note_saved(run, request.argument, outcome, request.result, version)
+    is_kept = request.error is None and run.steps.note_saved(
+        request.argument, outcome, request.result, version
+    )
     return outcome if is_kept else None
 
 

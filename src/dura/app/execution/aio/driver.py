@@ -6,8 +6,7 @@ these that is possible:
 
 1. It spawns tasks.
 2. It delivers one stored outcome: the earliest that the function waits for (`replay/completion_order.py`).
-That may be an
-   asyncio timer (`timers`).
+   That may be an asyncio timer (`timers`).
 3. It begins new steps, stores outcomes, or suspends the task (`call_runner`).
 
 So an outcome is committed before the function sees it, and the first run and a replay use the same code. A
@@ -30,7 +29,6 @@ from typing import Any, Final, cast
 from dura.app.execution.aio.async_step_attempt import Carried, without_exit
 from dura.app.execution.aio.pending_calls import Calls
 from dura.app.execution.execution import Execution
-from dura.app.execution.spawn_calls import decide_spawns
 from dura.app.replay.replay import WORKING, Stop
 from dura.base.clock import monotonic
 from dura.base.log import logger_of
@@ -68,7 +66,7 @@ class AsyncRun:
         self.call = call
         """Runs a blocking store operation on another thread, and returns an awaitable for its result."""
         self.calls = Calls(run, call, self._wake)
-        run.loop = self.calls
+        run.attach_loop(self.calls)
         self._activity = self.calls.activity
         self._is_woken = False
         self._paused: asyncio.Future[None] | None = None
@@ -97,7 +95,7 @@ class AsyncRun:
                 await self._drive(main)
         except asyncio.CancelledError:
             # The pool is stopping, the claim has ended, or the task is being cancelled.
-            self.run.stop()
+            self.run.lifecycle.stop()
             try:
                 await self.calls.work.stop_steps()
                 await self._drive(main)
@@ -113,7 +111,7 @@ class AsyncRun:
             else:
                 await self._close(main)
         try:
-            if self.run.stopped or not has_ended:
+            if self.run.lifecycle.stopped or not has_ended:
                 raise Stop
             if main.cancelled():
                 raise RuntimeError("the task's function cancelled itself")
@@ -123,7 +121,7 @@ class AsyncRun:
                 raise error.error
             return main.result()
         finally:
-            main = error = None  # type: ignore[assignment]  # See `Execution.let_go`.
+            main = error = None  # type: ignore[assignment]  # See `Failures.let_go`.
 
     def expire(self) -> None:
         """End the run at the task's deadline. Any thread may call this."""
@@ -131,7 +129,7 @@ class AsyncRun:
 
     def _expire(self) -> None:
         if not self._activity.closed:
-            self.run.fail_late(in_step=bool(self.calls.open))
+            self.run.failures.fail_late(in_step=bool(self.calls.open))
             self._abandons_at = monotonic() + self.calls.work.expire() + _CLEAN_UP_SECONDS
             self._wake()
 
@@ -143,9 +141,9 @@ class AsyncRun:
                 await self._woken()
                 continue
             try:
-                pause = await (self._wind_down() if self.run.stopped else self._advance(main))
+                pause = await (self._wind_down() if self.run.lifecycle.stopped else self._advance(main))
             except Stop:
-                pause = 0.0 if self.run.stopped else None
+                pause = 0.0 if self.run.lifecycle.stopped else None
             if pause is None:
                 return
             if pause > 0 and not self._is_woken:
@@ -161,20 +159,19 @@ class AsyncRun:
             await calls.serve_spawns()
             return 0.0
         if calls.stores_first:
-            calls.stores_first = False
-            await work.store()
+            await calls.store_first()
             return 0.0
         if (pause := calls.deliver(is_patient=not main.done())) is not None:
             return pause
-        calls.caught_up_at = calls.caught_up_at or monotonic()
-        if calls.open and run.spawns.undecided:
-            await self.call(decide_spawns, run)
+        calls.note_caught_up()
+        if calls.open and run.spawns.matcher.undecided:
+            await self.call(run.spawns.decide)
             return 0.0
-        if run.collects_undos and not work.has_calls():
+        if run.replay.collects_undos and not work.has_calls():
             return 0.0 if await calls.read_completed() else self._find_undos(main)
         if main.done() and (main.cancelled() or main.exception() is not None):
             self._may_begin = False
-        work.may_receive = not main.done() and calls.restart is None
+        work.allow_receiving(not main.done() and calls.restart is None)
         if (
             work.is_catching_up
             and work.new
@@ -194,8 +191,8 @@ class AsyncRun:
             if calls.restart is not None and not work.new and not work.retrying:
                 await self.call(calls.restart)
             # A stopping pool does not wait for a request, but `check_replay` only pretends to stop before a step.
-            is_requesting = calls.awaits_request()
-            is_cut = is_requesting and bool(run.policy is None or work.new) and run.is_draining()
+            is_requesting = self._activity.awaits_request()
+            is_cut = is_requesting and bool(run.policy is None or work.new) and run.lifecycle.is_draining()
             if work.has_calls() and (is_cut or not is_requesting):
                 grown = _SECONDS_PER_OUTCOME * len(run.replay.finished)
                 grown += _SECONDS_PER_WAIT * len(work.waiting)
@@ -219,7 +216,7 @@ class AsyncRun:
         to register more undo steps. Returns the seconds to wait, or None if the search is over.
         """
         run, calls = self.run, self.calls
-        if calls.awaits_request():
+        if self._activity.awaits_request():
             return _LOOK_SECONDS
         if calls.skip():
             return 0.0
@@ -229,7 +226,7 @@ class AsyncRun:
             patience = (
                 _LOOK_SECONDS if self._activity.has_branches and run.replay.undos.unregistered() else 0.0
             )
-        left = calls.moved_at + patience - calls.stopwatch()
+        left = self._activity.moved_at + patience - self._activity.stopwatch()
         return left if left > 0 else None
 
     async def _wind_down(self) -> float | None:
@@ -239,7 +236,7 @@ class AsyncRun:
         """
         # Keep firing the function's timers, because a step may depend on one. That may even be a step of
         # another task.
-        if self.calls.fire_harmless():
+        if self.calls.gaps.fire_harmless():
             return 0.0
         if self.calls.work.has_results():
             await self.calls.work.store()
@@ -327,7 +324,7 @@ async def open_or_leave(run: Execution) -> None:
             if hooks.outage is None:
                 if (sandbox := shared_loop.get()) is None:
                     raise
-                run.note_failure(None, error)
+                run.failures.note_failure(None, error)
                 if (delay := sandbox.left_runs.add(run.engine, task)) is not None:
                     logger.warning(
                         "%s: task %s is postponed; this does not count as an attempt: %s",
@@ -339,7 +336,7 @@ async def open_or_leave(run: Execution) -> None:
             return
     if hooks.outage is not None and hooks.outage.error is not None:
         hooks.outage.leave(task.name)
-    raise run.stop(Settlement.interruption(task, delay))
+    raise run.lifecycle.stop(Settlement.interruption(task, delay))
 
 
 async def open_for_undoing(run: Execution) -> None:

@@ -1,9 +1,7 @@
 """Tracks the calls that an async task function is awaiting, and delivers their outcomes in order.
 
-`looped` describes the rules. A step that the function cancels still ends with an outcome, and only then
-raises `CancelledError`. A call that was cancelled in an earlier run does nothing until the function cancels
-it again. It is only executed after all if the function has passed the point where it cancelled the call
-before.
+`driver` describes the rules. A step that the function cancels still ends with an outcome, and only then
+raises `CancelledError`.
 """
 
 import asyncio
@@ -19,45 +17,22 @@ from weakref import proxy
 from dura.app.definitions.step_options import StepCall
 from dura.app.execution.aio.async_step_attempt import STOPPED, AsyncAttempt, Result
 from dura.app.execution.aio.call_runner import Executing, OpenCall, Work, keep_with_others
+from dura.app.execution.aio.replay_gaps import ReplayGaps
 from dura.app.execution.aio.timers import Activity, ignore
-from dura.app.execution.call_checks import (
-    asked_in_step,
-    begin_call,
-    end_unwinding,
-    note_unwinding,
-    refuse_in_transaction,
-    returns_cancelled,
-)
-from dura.app.execution.execution import Execution, current_attempt
-from dura.app.execution.spawn_calls import decide_spawns
-from dura.app.execution.wait_calls import completed_result
+from dura.app.execution.call_checks import asked_in_step, begin_call, refuse_in_transaction, returns_cancelled
+from dura.app.execution.calling_code import current_attempt
+from dura.app.execution.execution import Execution
 from dura.app.replay import undo_search
 from dura.app.replay.completion_order import Order
 from dura.app.replay.replay import RUN, SKIPPED, WORKING, Stop
 from dura.app.replay.spawn_matching import Spawn
 from dura.base.clock import monotonic
-from dura.base.log import logger_of
 from dura.base.runtime.lazy_attribute import on_first_use
 from dura.base.states import OutcomeKind
 from dura.records.step_outcomes import CANCELLED, FIRED, Entry, Stored
 from dura.store.waits.waits import Wait
 from dura.workers.aio.async_store_calls import Call
 from dura.workers.aio.event_loop import Guest, Host, observer
-
-logger = logger_of("dura.app")
-
-_PATIENCE: Final = 1.0
-"""Seconds that a replay waits for the task's function to ask for the next stored outcome.
-
-The function may be late because one of its asyncio tasks awaits something else, such as a request. After this
-time, dura assumes that the code has changed, and this run does not wait again.
-"""
-
-_REQUEST_SECONDS: Final = 10.0
-"""Maximum seconds to delay suspending a task while one of its asyncio tasks awaits I/O between steps.
-
-The time is counted from when the function last received an outcome.
-"""
 
 _PAUSE: Final = 0.01
 
@@ -73,11 +48,12 @@ class Calls:
 
     The set is cleared each time the function calls a step or a wait.
     """
-    _cancelled_before: dict[str, OpenCall] = on_first_use(dict)
 
     def __init__(self, run: Execution, call: Call, changed: Callable[[], None]) -> None:
         self.open: dict[str, OpenCall] = {}
-        self.activity = Activity(changed, self._cancel_timer)
+        self.activity = Activity(
+            changed, self._cancel_timer, monotonic if run.policy is None else run.policy.stopwatch
+        )
         self.executing: Executing = {}
         self.is_straight = not (run.replay.history.outcomes or run.replay.history.waits)
         """Whether the task has no history, and its function has made only lone steps.
@@ -85,9 +61,6 @@ class Calls:
         `work` and `_order` do not exist until then. Most runs never need them.
         """
         self.restart: Callable[[], None] | None = None
-        self.stopwatch = monotonic if run.policy is None else run.policy.stopwatch
-        self.moved_at = self.stopwatch()
-        """The reading of `stopwatch` when the function last received an outcome."""
         self.is_stuck = False
         """Whether some code of the task's function cannot continue, because dura has stopped it. See `give_up`."""
         self.caught_up_at = 0.0
@@ -102,8 +75,6 @@ class Calls:
         self._closed: asyncio.Event | None = None
         """An event that is set when the run closes, to release callers blocked in `never`. Created on first use."""
         self._fired: str | None = None
-        self._patient_until: float | None = None
-        self._is_patient = True
 
     @cached_property
     def work(self) -> Work:
@@ -119,6 +90,11 @@ class Calls:
         self.is_straight = False
         return Order(self._run.replay)
 
+    @cached_property
+    def gaps(self) -> ReplayGaps:
+        """What helps a replay that does not follow its history."""
+        return ReplayGaps(self._run, self._order, self.activity, self.work, self.open)
+
     # --- called by the function ---------------------------------------------------------------------------------------
 
     def refuse_in_step(self, name: str, what: str) -> None:
@@ -127,7 +103,7 @@ class Calls:
         Raises an error if the call is made inside a step, and `Stop` if the function has ended. `what` is the
         kind of call, such as "step", for the error message.
         """
-        if self._run.executing() is not None:
+        if self._run.caller.step() is not None:
             raise asked_in_step(self._run, name, what)
         if self.activity.closed:
             raise Stop
@@ -143,7 +119,7 @@ class Calls:
         run = self._run
         if current_attempt.get() is not None or self.activity.closed:
             self.refuse_in_step(step.name, "step")
-        if run.exits is not None and not step.is_exit:
+        if run.failures.exits is not None and not step.is_exit:
             await self.finish_blocks()
         name = begin_call(run, step.name, "step", step.was, step, again=step.is_exit)
         self.activity.called(step.first_name)
@@ -153,19 +129,19 @@ class Calls:
             is_known = self._order.outcome(name) is not None
         if is_known and (outcome := self._at_once(name)) is not None:
             return read(step, outcome, None)
-        if sys.exception() is not None and not step.is_exit and run.replay.call(name) is RUN:
-            note_unwinding(run, name)
+        is_handling = sys.exception() is not None
+        if is_handling and not step.is_exit and run.replay.call(name) is RUN:
+            run.failures.note_handling(name)
         renamed = step if name == step.name else replace(step, name=name)
-        call = OpenCall(name, renamed, copy_context())
         # A transaction step gets an asyncio task of its own. It commits its outcome before its attempt has
         # ended. If the caller's asyncio task were still busy with the attempt, it would receive that outcome
         # late and out of order.
-        if not step.is_transaction and isinstance(task := asyncio.current_task(), Host):
-            call.host = task
-        task = None  # Break a reference cycle. See `Execution.let_go`.
+        host = None if step.is_transaction else asyncio.current_task()
+        call = OpenCall(name, renamed, copy_context(), host=host if isinstance(host, Host) else None)
+        del host  # Break a reference cycle. See `Failures.let_go`.
         try:
             may_wait = is_known or step.demand is not None or step.first_name in run.replay.history.attempts
-            if may_wait or self.open or not self._is_lone(call) or run.is_draining():
+            if may_wait or self.open or not self._is_lone(call) or run.lifecycle.is_draining():
                 return read(step, await self._outcome(call, self._ask(call)), call.error)
             attempt = AsyncAttempt(run, renamed)
             if (outcome := await self._execute_alone(call, attempt)) is None:
@@ -174,9 +150,9 @@ class Calls:
                 return attempt.as_is[1]
             return read(step, outcome, call.error)
         finally:
-            call.error = call.host = None  # Break reference cycles. See `Execution.let_go`.
-            if run.unwinding:
-                end_unwinding(run, name)
+            call.let_go()
+            if is_handling:
+                run.failures.end_handling(name)
 
     async def wait(self, what: str, wanted: Wait, *, again: bool = False) -> Stored:
         """Await the outcome of a wait, such as a sleep or a wait for an event.
@@ -189,7 +165,7 @@ class Calls:
         name = wanted.step
         try:
             self.refuse_in_step(name, what)
-            if self._run.exits is not None:
+            if self._run.failures.exits is not None:
                 await self.finish_blocks()
             begin_call(self._run, name, what, arguments=wanted.question, again=again)
         except Stop:
@@ -211,15 +187,15 @@ class Calls:
             # Another thread stores the spawn, so it cannot be part of the caller's transaction.
             if self._run.engine.database.in_transaction():
                 refuse_in_transaction(self._run, name, "task")
-            if self._run.exits is not None:
+            if self._run.failures.exits is not None:
                 await self.finish_blocks()
             if self.activity.closed:
                 raise Stop
             spawn = request()
         except Stop:
             await self.never()
-        if self._run.collects_undos and not spawn.task_id and self._run.spawns.is_due():
-            await self.skipped(self._run.spawns.next_step(name))
+        if self._run.replay.collects_undos and not spawn.task_id and self._run.spawns.matcher.is_due():
+            await self.skipped(self._run.spawns.matcher.next_step(name))
         await self.first(None)
         return spawn
 
@@ -228,7 +204,7 @@ class Calls:
 
         Such a step is postponed until the calling code has finished handling that exception.
         """
-        for block in () if self._run.exits is None else self._run.exits.due(self.is_own):
+        for block in () if self._run.failures.exits is None else self._run.failures.exits.due(self.is_own):
             await block.call()
 
     def is_own(self, task: asyncio.Task[Any]) -> bool:
@@ -269,7 +245,7 @@ class Calls:
 
         It cannot once the run has ended, for example in a late `finally` block, or from another event loop.
         """
-        has_ended = self.activity.closed or self._run.stopped or self._run.has_returned_or_restarted
+        has_ended = self.activity.closed or self._run.lifecycle.stopped or self._run.lifecycle.has_returned
         return not has_ended and asyncio.get_running_loop() is self.activity.loop
 
     def is_awaited(self, name: str) -> bool:
@@ -295,6 +271,14 @@ class Calls:
         # A function that ignores its cancellation must not starve other tasks on the event loop.
         await asyncio.sleep(_PAUSE)
         raise asyncio.CancelledError
+
+    async def await_restart(self, restart: Callable[[], None] | None) -> NoReturn:
+        """Do as `never`, and let the run call `restart` once the function's other steps have ended."""
+        self.restart = restart or self.restart
+        try:
+            await self.never()
+        finally:
+            self.restart = None
 
     def give_up(self) -> None:
         """Record that some code of the task's function has been stopped by `Stop`, and wake the run."""
@@ -323,7 +307,7 @@ class Calls:
                 if self._run.replay.call(name) is RUN and (call.step or call.wait):
                     self.work.add(call)
             elif outcome.kind == OutcomeKind.CANCELLED:
-                self._cancelled_before[name] = call
+                self.gaps.hold(call)
             else:
                 self._order.want(name)
             self._changed()
@@ -345,7 +329,7 @@ class Calls:
                     found.leave()
         except asyncio.CancelledError:
             call.waiters.remove(waiter)
-            call.host = None
+            call.leave_host()
             if self.open.get(call.name) is call and not call.waiters:
                 if not call.cancelled:
                     self._cancel(call)
@@ -382,8 +366,8 @@ class Calls:
             return False
         if (
             run.replay.phase is not WORKING
-            or run.committing
-            or (run.known_spawns and run.known_spawns.undecided)
+            or run.steps.committing
+            or (run.spawns.known_matcher and run.spawns.known_matcher.undecided)
         ):
             return False
         return self.is_straight or (
@@ -401,7 +385,7 @@ class Calls:
         variables.run(observer.set, None)
         guest = Guest(host, attempt.execute(self._call), variables, self._cancel_from_outside, call)
         self.open[name], self.executing[name] = call, (attempt, host)
-        self.caught_up_at = self.caught_up_at or monotonic()
+        self.note_caught_up()
         result: Result = STOPPED
         stored: Stored | None = None
         is_cancelled = False
@@ -421,7 +405,7 @@ class Calls:
         finally:
             self.is_storing = False
             guest.leave()
-            del host  # Break a reference cycle. See `Execution.let_go`.
+            del host  # Break a reference cycle. See `Failures.let_go`.
         call.waiters.append(waiter := self.activity.loop.create_future())
         if is_cancelled or self.activity.closed:
             waiter.cancel()
@@ -431,9 +415,10 @@ class Calls:
         return None
 
     def _cancel(self, call: OpenCall) -> None:
-        name, call.cancelled = call.name, True
+        name = call.name
+        call.note_cancelled(by_timer=call.step is not None and self._fired is not None)
         self.work.cancel(call)
-        was_cancelled = self._cancelled_before.pop(name, None)
+        was_cancelled = self.gaps.release(name)
         if call.step is None:
             del self.open[name]
             if (outcome := self._order.outcome(name)) and outcome.kind == OutcomeKind.MESSAGE:
@@ -443,7 +428,6 @@ class Calls:
         else:
             if self._fired is not None:
                 self.step_timeouts.add(self._fired)
-                call.timed_out = True
             if was_cancelled:
                 self._order.want(name)
         self._changed()
@@ -457,7 +441,7 @@ class Calls:
     async def serve_spawns(self) -> None:
         """Run the store operations that were queued by `first`, and resolve their futures."""
         run, count = self._run, len(self.spawning)
-        decide = partial(decide_spawns, run, everything=False) if run.spawns.is_due() else None
+        decide = partial(run.spawns.decide, everything=False) if run.spawns.matcher.is_due() else None
         functions = [function or decide for function, _ in self.spawning]
         results: dict[object, Any] = {}
         for function in filter(None, dict.fromkeys(functions)):
@@ -468,6 +452,15 @@ class Calls:
         for asked, (_, done) in zip(functions, self.spawning, strict=False):
             _resolve(done, results.get(asked))
         del self.spawning[:count]
+
+    async def store_first(self) -> None:
+        """Make the write that `stores_first` asks for."""
+        self.stores_first = False
+        await self.work.store()
+
+    def note_caught_up(self) -> None:
+        """Record that no outcome of an earlier run is left to deliver."""
+        self.caught_up_at = self.caught_up_at or monotonic()
 
     def deliver(self, *, is_patient: bool) -> float | None:
         """Deliver the next stored outcome to the task's function.
@@ -481,21 +474,25 @@ class Calls:
         order, activity = self._order, self.activity
         if activity.ahead and not any(call.cancelled for call in self.open.values()):
             # A timeout had moved the function's clock forward. It has been handled, so reset the clock.
-            activity.ahead = 0.0
+            activity.reset_clock()
         if activity.unnamed and self.open:
             for name in activity.name_timers(self._run.replay.history):
                 self._run.replay.begin(name, again=True)
                 if order.outcome(name) is not None:
                     order.want(name)
         wanted = order.first_wanted()
-        if not order.is_next(wanted) and (pause := self._bridge_gap(is_patient=is_patient)) is not None:
-            return pause
+        if not order.is_next(wanted):
+            # The function may be waiting for a cancellation or a timer that is missing from its history. Formats
+            # before 8 stored neither.
+            pause = 0.0 if self._release_cancelled() else self.gaps.bridge(is_patient=is_patient)
+            if pause is not None:
+                return pause
         if wanted is None:
             if activity.unrecorded and (self._record_overdue() or activity.fire_unrecorded()):
                 return 0.0
             if self.open:
                 order.skip_rest()
-            return 0.0 if self._revive() else None
+            return 0.0 if self.gaps.revive() else None
         outcome = self._take(wanted)
         if wanted in activity.named:
             activity.fire(activity.named[wanted])
@@ -509,13 +506,12 @@ class Calls:
     async def read_completed(self) -> bool:
         """In a replay that collects undo steps, deliver the result of one completed task. Return False if none has."""
         for name, call in list(self.open.items()):
-            if call.wait is not None and not (call.is_read or name in self._cancelled_before):
-                call.is_read = True
-                if (found := await self._call(partial(completed_result, self._run, call.wait))) is not None:
-                    self.activity.resumed()
-                    self.moved_at = self.stopwatch()
-                    self._return(name, found)
-                    return True
+            if call.wait is None or name in self.gaps.held or not call.is_first_read():
+                continue
+            if (found := await self._call(self._run.waits.completed_result, call.wait)) is not None:
+                self.activity.resumed()
+                self._return(name, found)
+                return True
         return False
 
     def skip(self) -> bool:
@@ -526,26 +522,12 @@ class Calls:
         run = self._run
         if self._release_cancelled():
             return True
-        names = [name for name in self.open if name not in self._cancelled_before]
+        names = [name for name in self.open if name not in self.gaps.held]
         name = min(names, key=run.replay.history.was_open, default=None)
         if name is None or not undo_search.skip(run.replay, name):
-            return (not self.open or undo_search.is_behind(run.replay)) and self._fire_sleep()
+            return (not self.open or undo_search.is_behind(run.replay)) and self.gaps.fire_sleep()
         self._return(name, SKIPPED)
         return True
-
-    def awaits_request(self) -> bool:
-        """Whether the task's function seems to await I/O outside of a step, and should be given more time.
-
-        It gets at most `_REQUEST_SECONDS`, counted from when it last received an outcome.
-        """
-        return bool(self.activity.requests) and self.stopwatch() < self.moved_at + _REQUEST_SECONDS
-
-    def fire_harmless(self) -> bool:
-        """Fire one due timer that can safely fire without being stored, and return whether there was one.
-
-        That is an `asyncio.sleep`, or a timer that the run was not going to store anyway.
-        """
-        return self.activity.fire_unrecorded() or self._fire_sleep()
 
     def close(self) -> None:
         """Cancel the futures of all steps, waits and spawns that the function still awaits, and forget those calls."""
@@ -567,42 +549,7 @@ class Calls:
         if not self.is_straight:
             self.work.detach()
         # Code that outlives the function may hold its `ctx`, which must still be able to reach this object.
-        self._run.loop = proxy(self)
-
-    def _bridge_gap(self, *, is_patient: bool) -> float | None:
-        """Try to get a replay moving when the function has not asked for the next stored outcome.
-
-        The function may be held up by a cancelled step or by a timer, so this ends such a step or fires such
-        a timer. Failing that, it may give the function more time.
-
-        Args:
-            is_patient: Whether giving the function more time is allowed.
-
-        Returns:
-            The seconds to wait, or None to continue without that outcome.
-        """
-        activity = self.activity
-        # The function may be waiting for a cancellation or a timer that is missing from its history. Versions
-        # before 8 stored neither.
-        if self._release_cancelled() or self.fire_harmless() or self._fire_renamed():
-            return 0.0
-        if not (is_patient and self._is_patient and activity.has_branches and (self.open or activity.named)):
-            return None
-        expected, is_on_its_way = self._order.expected(), activity.unnamed or self.awaits_request()
-        may_come = self._run.policy is None or self._run.policy.may_await_input()
-        if not is_on_its_way and (expected in self._cancelled_before or not may_come):
-            return None
-        if self._patient_until is None or is_on_its_way:
-            self._patient_until = self.stopwatch() + _PATIENCE
-        left = self._patient_until - self.stopwatch()
-        self._is_patient = left > 0
-        if not self._is_patient:
-            logger.warning(
-                "%s: the replay of task %s did not reach %r, so its concurrent branches may run in a "
-                "different order",
-                *(self._run.claim.task.name, self._run.task_id, expected),
-            )
-        return left if self._is_patient else None
+        self._run.attach_loop(proxy(self))
 
     def _record_overdue(self) -> bool:
         """Queue a write for a timeout that had already expired when it was set. Return whether a write is queued.
@@ -610,7 +557,7 @@ class Calls:
         The call that the timeout interrupts may get an outcome later. Unless the timeout is stored first, a
         replay would deliver that outcome instead of timing out.
         """
-        is_new = self._run.replay.phase is WORKING and not self._cancelled_before
+        is_new = self._run.replay.phase is WORKING and not self.gaps.held
         if is_new and (name := self.activity.name_overdue()):
             self._run.replay.begin(name, again=True)
             self.work.unstored[name], self.stores_first = Entry(name, FIRED), True
@@ -625,61 +572,15 @@ class Calls:
                 return True
         return False
 
-    def _fire_sleep(self) -> bool:
-        for name, timer in self.activity.named.items():
-            if timer.is_sleep and timer.has_rung and self._order.outcome(name) is None:
-                self.work.cancel_timer(name)
-                self.activity.fire(timer)
-                return True
-        return False
-
-    def _fire_renamed(self) -> bool:
-        """Fire a timeout that an earlier run stored under another name. Return whether one was fired.
-
-        A deploy can change the name that dura derives for a timeout. If that timeout cancelled a call in the
-        earlier run, the replay must still cancel that call.
-        """
-        order = self._order
-        timers = [
-            each
-            for name, each in self.activity.named.items()
-            if not each.is_sleep and order.outcome(name) is None
-        ]
-        for name in self._cancelled_before if timers else ():
-            if (recorded := order.unreached_timer_before(name)) is not None:
-                order.drop(recorded)
-                self.work.cancel_timer(timers[-1].name)
-                self.activity.fire(timers[-1])
-                return True
-        return False
-
-    def _revive(self) -> bool:
-        """Restart the calls that an earlier run cancelled, but that this run has not cancelled.
-
-        A replay holds such a call back, because it expects the function to cancel it again. If a timeout
-        whose name has changed can still do that, this fires the timeout instead. It returns True only in that
-        case.
-        """
-        if not self._cancelled_before:
-            return False
-        if self._fire_renamed():
-            return True
-        is_busy, unreached = self.work.has_calls(), self._order.first_unreached()
-        for name, call in list(self._cancelled_before.items()):
-            if self._run.replay.call(name) is RUN and not (is_busy and self._order.is_after(name, unreached)):
-                del self._cancelled_before[name]
-                self._order.discard(name)
-                self._order.drop(name)
-                self.work.add(call)
-        return False
-
     def _take(self, name: str) -> Stored:
         self._note_delivery(name)
         return self._order.take(name)
 
     def _note_delivery(self, name: str) -> None:
         self.activity.resumed()
-        self._fired, self._patient_until, self.moved_at = None, None, self.stopwatch()
+        self._fired = None
+        if not self.is_straight:
+            self.gaps.note_delivery()
         self._run.replay.note_delivery(name)
 
     def _return(self, name: str, outcome: Stored | Exception) -> None:

@@ -51,6 +51,13 @@ _own_timers: Final[ContextVar[tuple[Timer, ...]]] = ContextVar("dura_own_timers"
 """The recent timers of the current asyncio task, including those inherited from the task that created it."""
 
 
+_REQUEST_SECONDS: Final = 10.0
+"""Maximum seconds to delay suspending a task while one of its asyncio tasks awaits I/O between steps.
+
+The time is counted from when the function last received an outcome.
+"""
+
+
 class Timer(asyncio.TimerHandle):
     """An asyncio timer that the task's function has set.
 
@@ -124,14 +131,18 @@ class Activity:
     unrecorded: deque[Timer] = on_first_use(deque)
     _counts: dict[str, int] = on_first_use(dict)
 
-    def __init__(self, changed: Callable[[], None], cancelled: Callable[[str], None]) -> None:
-        self.loop = asyncio.get_running_loop()
+    def __init__(
+        self, changed: Callable[[], None], cancelled: Callable[[str], None], stopwatch: Callable[[], float]
+    ) -> None:
+        self.loop, self.stopwatch = asyncio.get_running_loop(), stopwatch
+        self.moved_at = stopwatch()
+        """The reading of `stopwatch` when the function last received an outcome."""
         self.ahead = 0.0
         self.closed = False
         self.has_branches = False
         """Whether the function has created asyncio tasks or timers."""
         self.has_rung = False
-        """Whether a timer in `named` has become due. The run resets this when it checks the waits."""
+        """Whether a timer in `named` has become due since `note_check`."""
         self._repetitions = 0
         """How many scheduled callbacks only repeated an earlier cancellation. `idle` does not count them as work."""
         self._changed, self._cancelled = changed, cancelled
@@ -176,7 +187,7 @@ class Activity:
             callback(*args)
         finally:
             self._resumed = None
-            del callback, args  # Break reference cycles. See `Execution.let_go`.
+            del callback, args  # Break reference cycles. See `Failures.let_go`.
 
     def is_alone(self) -> bool:
         """Whether the current asyncio task is the only part of the task's function that can run now.
@@ -209,6 +220,13 @@ class Activity:
             await asyncio.sleep(0)
             # Cancelled callbacks never execute, so count them as done.
             self._executed = max(self._executed, seen)
+
+    def awaits_request(self) -> bool:
+        """Whether the task's function seems to await I/O outside of a step, and should be given more time.
+
+        It gets at most `_REQUEST_SECONDS`, counted from when it last received an outcome.
+        """
+        return bool(self.requests) and self.stopwatch() < self.moved_at + _REQUEST_SECONDS
 
     def on_thread(self, result: asyncio.Future[Any]) -> None:
         """Record that the function awaits work in an executor, until the future `result` is done."""
@@ -262,6 +280,7 @@ class Activity:
 
     def resumed(self) -> None:
         """Record that the function has received an outcome, so that `_MAX_SLEEPS` and `_MAX_TIMEOUTS` count afresh."""
+        self.moved_at = self.stopwatch()
         self._has_called, self._ticks = False, 0
 
     def name_timers(self, history: History | None = None) -> list[str]:
@@ -314,6 +333,14 @@ class Activity:
         else:
             self.unrecorded.append(timer)
         self._changed()
+
+    def note_check(self) -> None:
+        """Record that the run checks the waits, which include the timers that are due."""
+        self.has_rung = False
+
+    def reset_clock(self) -> None:
+        """Take back the time by which a replayed timeout has moved the function's clock forward."""
+        self.ahead = 0.0
 
     def fire(self, timer: Timer) -> None:
         """Stop tracking a timer, and schedule its callback."""

@@ -18,7 +18,7 @@ from dura.store.claims.fencing import NO_LONGER_HELD, is_first_claim
 from dura.store.queries import engine_queries
 from dura.store.steps import checkpoints
 lazy from dura.app.execution.execution import Execution
-lazy from dura.app.execution.failures.to_settlement import is_stepless, may_register_undo
+lazy from dura.app.execution.failures.to_settlement import is_stepless
 lazy from dura.app.execution.steps.step_attempt import Attempt
 
 logger = logger_of("dura.app")
@@ -88,9 +88,9 @@ def raise_if_cancelled() -> None:
     run: Execution = context._run  # noqa: SLF001 - a context has no public names but its calls
     # Do nothing in a forked process. It may be working for other tasks too, and a `multiprocessing.Pool`
     # hangs if its worker raises a `BaseException` such as `Stop`.
-    if os.getpid() != run.pid:
+    if os.getpid() != run.claim.pid:
         return
-    attempt = cast("Attempt | None", run.executing())
+    attempt = cast("Attempt | None", run.caller.step())
     try:
         _check(run, attempt)
     except Stop as stop:
@@ -101,10 +101,10 @@ def _check(run: Execution, attempt: Attempt | None) -> None:
     """Raise `Stop` if the step, or else the function, should end early."""
     if attempt is not None:
         _check_step(attempt)
-    elif run.has_returned_or_restarted or (run.is_released and run.is_reported):
+    elif run.lifecycle.has_returned or (run.lifecycle.is_released and run.lifecycle.is_reported):
         return  # The `ended` hooks must not be stopped.
     elif not run.definition.takes_context:
-        if run.stopped:
+        if run.lifecycle.stopped:
             raise Stop
         _check_claim(run, _Work.ORDINARY)
     elif run.claim.ended not in (ClaimEnd.PARKED, ClaimEnd.DEFERRED):
@@ -112,10 +112,10 @@ def _check(run: Execution, attempt: Attempt | None) -> None:
 
 
 def _reason(run: Execution, attempt: Attempt | None, cause: BaseException | None) -> WorkStopped:
-    if run.has_overrun or (attempt is not None and attempt.is_overdue()):
+    if run.lifecycle.has_overrun or (attempt is not None and attempt.is_overdue()):
         return WorkTimedOut()
     is_on_loop = run.claim.handler.is_on_loop()
-    is_cancelled = isinstance(cause, TaskCancelledError) or (not is_on_loop and run.is_cancelled())
+    is_cancelled = isinstance(cause, TaskCancelledError) or (not is_on_loop and run.lifecycle.is_cancelled())
     return WorkCancelled() if is_cancelled else WorkStopped()
 
 
@@ -176,7 +176,7 @@ def _check_step(attempt: Attempt) -> None:
 
 def _check_body(run: Execution) -> None:
     """Handle `raise_if_cancelled` when it is called outside of steps, by a function that takes a context."""
-    if is_stepless(run) and not may_register_undo(run):
+    if is_stepless(run) and not run.failures.may_register_undo():
         _check_claim(run, _Work.STEPLESS)
     else:
         _check_claim(run, _Work.BETWEEN_STEPS)
@@ -203,9 +203,9 @@ def _check_claim(run: Execution, work: _Work) -> None:
                 _warn_of_body(run)
     except NO_LONGER_HELD as error:
         if work is _Work.STEPLESS and isinstance(error, TaskCancelledError):
-            run.is_unwinding = True
+            run.lifecycle.note_unwinding()
             raise Stop from error
-        raise run.lose(error) from error
+        raise run.failures.lose(error) from error
     checked[work] = version, _next_read(began)
 
 

@@ -24,7 +24,7 @@ from dura.app.replay.registered_undos import RAISING
 from dura.app.replay.replay import WORKING, Replay
 from dura.app.replay.spawn_matching import Call
 from dura.app.replay.stored_exceptions import rebuilt, stored_form
-from dura.errors import GiveUp, StepFailed, TaskFailed, mark
+from dura.errors import GiveUp, StepFailed, TaskFailed, Unfit, mark
 from dura.records import ClaimedTask
 from dura.records.constants import NOT_STEPS
 from dura.records.step_outcomes import Stored, exception_in, failure_in, of_failure
@@ -72,6 +72,10 @@ class UndoFailed(Exception):  # noqa: N818 - named as it is shown
     def __init__(self, message: str, facts: dict[str, Any]) -> None:
         super().__init__(message)
         self.facts = facts
+
+
+class UndoHeldUp(Unfit):
+    """An undo step cannot run, because a stored value does not fit the type that today's code declares."""
 
 
 def reason_of(

@@ -5,63 +5,46 @@ settlement. Before that, it stores how far the function has come, so that a canc
 replayed.
 """
 
-import re
-from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Final
 
 from dura.app.definitions.hooks import is_tracker
-from dura.app.execution.execution import LOST, End, Execution, StopKind, ends_run
-from dura.app.execution.failures.describe_failure import failure_of
+from dura.app.execution.execution import Execution
+from dura.app.execution.failures.describe_failure import UndoHeldUp, failure_of
+from dura.app.execution.failures.failures import LOST
+from dura.app.execution.lifecycle import End, Report, StopKind
 from dura.app.execution.steps.changed_code_guard import CodeChanged
 from dura.app.replay import undo_search
-from dura.app.replay.replay import Replay, Stop
+from dura.app.replay.replay import Stop
 from dura.base.log import Stack, logger_of
 from dura.base.states import State, UnfitKind
 from dura.db.settlement import Settlement
-from dura.db.transaction import Transaction
 from dura.errors import EngineError, StoreError, Unfit
 from dura.records import FullTaskInfo
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.records.step_outcomes import Owed
-from dura.store.claims import fencing, settle
+from dura.store.claims import settle
 from dura.store.claims.claim import ClaimEnd
 from dura.store.claims.deadlines import with_waits
-from dura.store.claims.fencing import is_first_claim, require_held
+from dura.store.claims.fencing import is_first_claim
 from dura.store.queries import engine_queries
 from dura.store.queries.task_info import full_info, is_last_attempt
 from dura.store.steps import failure_reasons, task_history
 from dura.store.steps.discrepancies import NewDiscrepancy
-from dura.store.waits import events, waits
-from dura.store.waits.wake_runs import Run
+from dura.store.waits import events
 from dura.values.stored_json import decode, encode
 from dura.workers import django_connections
-lazy from dura.app.definitions.code_checksums import may_name
 
 logger = logger_of("dura.app")
-
-_ID: Final = re.compile(
-    r"""
-    [0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}
-    | (?<![a-z0-9])(?=[a-z]*[0-9])[a-z0-9]{8,}
-    | (?<=_)[a-z]{20,}  # The id of a tool call may happen to have no digit.
-    """,
-    re.VERBOSE | re.IGNORECASE,
-)
-
-_ID_OR_NUMBER: Final = re.compile(rf"{_ID.pattern} | (?<![a-z0-9])[0-9]+", _ID.flags)
 
 
 def note_function_left(run: Execution) -> None:
     """Note that the function has returned or restarted its task. Raise `Stop` if the run has ended."""
-    if run.stopped:
-        raise Stop
-    run.has_returned_or_restarted = True
-    may_owe_nothing = run.definition.takes_context and not (run.needs_replay or run.has_unseen)
+    run.lifecycle.note_return()
+    may_owe_nothing = run.definition.takes_context and not run.failures.undo_evidence
     if may_owe_nothing and (run.claim.fresh or _found_no_undos(run)):
         run.claim.note_nothing_owed()
-    if run.refused:
+    if run.failures.misused:
         report_refused(run)
 
 
@@ -70,14 +53,13 @@ def settlement_of(run: Execution) -> Settlement | None:
 
     Returns None if nothing is left to store, as when the claim has ended or the run was deferred.
     """
-    if run.outbox is not None and run.is_released:
+    if run.store.outbox is not None and run.lifecycle.is_released:
         with suppress(EngineError):  # If the task resumes, its replay publishes the items.
-            run.outbox.write()
-    run.wait_for_steps()
-    task, end = run.claim.task, run.stopped_by
+            run.store.outbox.write()
+    run.steps.threads.wait()
+    task, end = run.claim.task, run.lifecycle.stopped_by
     settlement = end.settlement
-    if run.refused:
-        report_refused(run)
+    report_refused(run)
     if run.claim.ended:
         return None
     if end.unfit is not None:
@@ -97,7 +79,7 @@ def settlement_of(run: Execution) -> Settlement | None:
         )
         return None
     if run.claim.has_called or end.hung:
-        may_be_cancelled = end.kind is StopKind.RESUME or run.is_unwinding
+        may_be_cancelled = end.kind is StopKind.RESUME or run.lifecycle.is_unwinding
         if not (may_be_cancelled and spare_replay(run)):
             record_owed(run)
     elif settlement is not None:
@@ -110,7 +92,7 @@ def settlement_of(run: Execution) -> Settlement | None:
         and undo_search.follows_result(run.replay)
         and run.replay.undos.takes_back_steps()
     ):
-        run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
+        run.store.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
     if end.is_late:
         # The waits are read only now, because the deadline may have been noticed on an event loop.
         with suppress(StoreError):
@@ -118,31 +100,16 @@ def settlement_of(run: Execution) -> Settlement | None:
             settlement = settlement._replace(reason=run.database.read(explain))
     if end.kind is StopKind.RETRY:
         # The store may find that a failed attempt was the last one, if the task was spawned with `max_attempts`.
-        asks = not undo_search.owes_nothing(run.replay) and run.would_ask(on_purpose=end.on_purpose)
+        asks = not undo_search.owes_nothing(run.replay) and run.failures.would_ask(on_purpose=end.on_purpose)
         settlement = settlement._replace(asks=asks, on_purpose=end.on_purpose)
-    if run.reactions:
-        settlement = settlement._replace(reactions=run.reactions)
-    run.is_tracked = settlement.asks and _tells_trackers(run, end)
-    if run.is_tracked:
+    if run.failures.reactions:
+        settlement = settlement._replace(reactions=run.failures.reactions)
+    if settlement.asks and _tells_trackers(run, end):
+        run.lifecycle.note_trackers_due()
         # The flag is stored because another process may end the task, and must not tell the trackers again.
         reason = decode(settlement.reason) | {failure_reasons.TRACKED: True}
         settlement = settlement._replace(reason=encode(reason, f"the failure reason of task {run.task_id}"))
     return settlement
-
-
-@ends_run
-def settle_now(run: Execution, change: Callable[[Transaction, Run], object]) -> None:
-    """Commit `change`, which ends the claimed run, after checking that no failover has lost its outcomes."""
-
-    def operation(tx: Transaction) -> None:
-        run.require_steps(tx.connection)
-        change(tx, require_held(tx, run.holder.run_id, run.holder.token))
-
-    if run.outbox is not None:
-        run.outbox.write()
-    if not run.is_dry:
-        run.database.write(operation)
-        run.claim.end(ClaimEnd.SETTLED)
 
 
 def call_ended_hooks(run: Execution, info: FullTaskInfo | None = None) -> None:
@@ -153,15 +120,16 @@ def call_ended_hooks(run: Execution, info: FullTaskInfo | None = None) -> None:
     A failed task with `ask_before_undo` may be waiting for an operator instead. Only its `ErrorTracker`
     hooks are called then.
     """
-    # `run.error` is read first, because another thread may clear it.
-    hooks, task, noted = run.definition.app.hooks.ended, run.claim.task, run.error
-    if run.is_reported:
+    # `run.failures.error` is read first, because another thread may clear it.
+    hooks, task, noted = run.definition.app.hooks.ended, run.claim.task, run.failures.error
+    if run.lifecycle.is_reported:
         return
+    is_tracked = run.lifecycle.report is Report.TRACKERS_DUE
     try:
         has_ended = info is not None or run.database.read(
             partial(engine_queries.has_ended_in, run_id=task.run_id, token=run.holder.token)
         )
-        asks = run.is_tracked and not has_ended
+        asks = is_tracked and not has_ended
         if info is None and (has_ended or asks):
             info = run.database.read(partial(full_info, task_id=run.task_id))
     except EngineError as unread:
@@ -173,14 +141,15 @@ def call_ended_hooks(run: Execution, info: FullTaskInfo | None = None) -> None:
         )
         return
     # Check again: after a timeout, both the timer's thread and the hung thread may get here.
-    if info is None or run.is_reported:
+    if info is None or run.lifecycle.is_reported:
         return
-    run.is_reported, error = True, None
+    run.lifecycle.note_reported()
+    error = None
     if asks or info.state == State.FAILED:
         error = noted or failure_of(task.name, task.task_id, State.FAILED, info.failure_reason)
     if asks:
         hooks = tuple(filter(is_tracker, hooks))
-    elif failure_reasons.holds(info.failure_reason, failure_reasons.TRACKED) and not run.is_tracked:
+    elif failure_reasons.holds(info.failure_reason, failure_reasons.TRACKED) and not is_tracked:
         hooks = tuple(hook for hook in hooks if not is_tracker(hook))
     # A hook may open a Django connection. For an async task, close it afterwards, because the hooks run
     # on a thread that is meant for dura's store calls.
@@ -198,32 +167,11 @@ def report_refused(run: Execution) -> None:
 
     Nothing is stored if the task fails, since the failure already draws attention.
     """
-    if run.stopped_by.kind is StopKind.FAIL:
+    if run.lifecycle.stopped_by.kind is StopKind.FAIL:
         return
-    refused, run.refused = run.refused.copy(), {}
-    for name, why in refused.items():
+    for name, why in run.failures.take_refused().items():
         found = NewDiscrepancy(DiscrepancyKind.REFUSED_CALL, name)
-        run.report_discrepancy(found, detail=f"The error was: {why}")
-
-
-def record_unreached(run: Execution) -> None:
-    """Store which finished steps the replay did not call, for the monitor.
-
-    If one of them seems to have run again under another name, report a discrepancy.
-    """
-    replay = run.replay
-    if replay.history.outcomes and replay.ending is None and run.definition.takes_context and not run.is_dry:
-        unreached = replay.unreached()
-        if unreached != list(replay.history.unreached):
-            text = encode(unreached, "the names of steps") if unreached else None
-            with suppress(StoreError):
-                run.database.write(
-                    lambda tx: fencing.record_unreached(tx, run.holder.run_id, run.holder.token, text)
-                )
-            if repeated := _repeated_step(replay, unreached):
-                old, new = repeated
-                found = NewDiscrepancy(DiscrepancyKind.REPEATED_STEP, old)
-                run.report_discrepancy(found, detail=f"A replay skipped that step and ran {new!r} instead.")
+        run.store.report_discrepancy(found, detail=f"The error was: {why}")
 
 
 def record_owed(run: Execution) -> None:
@@ -233,19 +181,19 @@ def record_owed(run: Execution) -> None:
     itself.
     """
     replay = run.replay
-    may_owe = bool(replay.undos.registered) or run.stopped_by.hung or replay.undos.has_exits()
+    may_owe = bool(replay.undos.registered) or run.lifecycle.stopped_by.hung or replay.undos.has_exits()
     has_unseen = replay.has_late_result or (run.definition.is_async and not replay.has_got_all_results())
     if replay.ending is not None:
         return
-    if has_unseen and not run.stopped_by.hung:
+    if has_unseen and not run.lifecycle.stopped_by.hung:
         # The function may not have reached the undo step of its latest step. `after` should name that step,
         # and "" matches none. The task is thus replayed at its deadline.
         _store_owed(run, undo_search.owed(replay)._replace(after=""))
-    elif may_owe or run.stopped_by.may_hide_undo or _notes_that_nothing_is_owed(run):
+    elif may_owe or run.lifecycle.stopped_by.may_hide_undo or _notes_that_nothing_is_owed(run):
         _store_owed(
             run,
-            undo_search.owed(replay, hung=run.stopped_by.hung)._replace(
-                may_hide=run.stopped_by.may_hide_undo
+            undo_search.owed(replay, hung=run.lifecycle.stopped_by.hung)._replace(
+                may_hide=run.lifecycle.stopped_by.may_hide_undo
             ),
         )
 
@@ -269,13 +217,6 @@ def is_stepless(run: Execution) -> bool:
     return not run.replay.has_begun() and _found_no_undos(run)
 
 
-def may_register_undo(run: Execution) -> bool:
-    """Whether the function or its helpers name `on_failure` or `on_exit`. True if in doubt."""
-    if run.may_name_undo is None:
-        run.may_name_undo = may_name(run.definition.fn, "on_failure", "on_exit")
-    return run.may_name_undo
-
-
 def _is_cancelled_without_undos(run: Execution) -> bool:
     replay = run.replay
     if not _found_no_undos(run):
@@ -286,17 +227,12 @@ def _is_cancelled_without_undos(run: Execution) -> bool:
         is_complete = (
             not (replay.undos.irreversible or undo_search.owed(replay).open) and replay.has_got_all_results()
         )
-        return is_complete and run.is_cancelled()
+        return is_complete and run.lifecycle.is_cancelled()
     if replay.has_begun():
         # A replay may get the result of a child that has completed, and go on to its undo step.
-        if not (run.met_cancellation and undo_search.stands_at_call(replay)):
-            return False
-        if (awaited := replay.task_waits.get(replay.calls[-1])) is None:
-            return True
-        return (
-            run.database.read(lambda connection: waits.completed(connection, run.task_id, *awaited)) is None
-        )
-    if not run.is_cancelled() or may_register_undo(run):
+        stands_at_call = run.lifecycle.stopped_by.met_cancellation and undo_search.stands_at_call(replay)
+        return stands_at_call and not run.waits.has_completed(replay.calls[-1])
+    if not run.lifecycle.is_cancelled() or run.failures.may_register_undo():
         return False
     # Only the task's first claim can be sure. An earlier worker may have got further in the function
     # without storing anything.
@@ -311,7 +247,7 @@ def _found_no_undos(run: Execution) -> bool:
     outcome.
     """
     is_working = run.definition.takes_context and run.replay.ending is None
-    return is_working and not (run.needs_replay or run.has_unseen or undo_search.is_behind(run.replay))
+    return is_working and not (run.failures.undo_evidence or undo_search.is_behind(run.replay))
 
 
 def _notes_that_nothing_is_owed(run: Execution) -> bool:
@@ -320,7 +256,9 @@ def _notes_that_nothing_is_owed(run: Execution) -> bool:
     The task may be cancelled or reach its deadline before its next run. With the empty list, it can then
     be ended without a replay, even by a pool that lacks its code.
     """
-    if not (run.definition.takes_context and run.stopped_by.kind in (StopKind.RESUME, StopKind.RETRY)):
+    if not (
+        run.definition.takes_context and run.lifecycle.stopped_by.kind in (StopKind.RESUME, StopKind.RETRY)
+    ):
         return False
     noted = run.replay.history.owed
     return bool(run.claim.deadline_at) or undo_search.owed(run.replay).after != (noted and noted.after)
@@ -328,7 +266,7 @@ def _notes_that_nothing_is_owed(run: Execution) -> bool:
 
 def _store_owed(run: Execution, owed: Owed) -> None:
     # The next run can do without this record, as it must after a crash.
-    values = run.task_id, run.holder, owed, run.unstored_undos()
+    values = run.task_id, run.holder, owed, run.store.unstored_undos()
     if not run.is_dry:
         with suppress(*LOST):
             run.database.write(lambda tx: task_history.record_last_owed(tx, *values))
@@ -347,7 +285,7 @@ def _defer(run: Execution, why: Exception) -> float:
         delay = run.database.write(
             lambda tx: events.defer_for_payload(tx, run_id, token, why, seems_used=seems_used)
         )
-    elif isinstance(why, Unfit) and why.delays_undo:
+    elif isinstance(why, UndoHeldUp):
         delay = run.database.write(lambda tx: settle.defer(tx, run_id, token, str(why), UnfitKind.UNDO_STEP))
     elif isinstance(why, CodeChanged):
         not_called = not run.claim.has_called
@@ -371,31 +309,3 @@ def _tells_trackers(run: Execution, end: End) -> bool:
             is_last = partial(is_last_attempt, task_id=run.task_id)
             return end.kind is StopKind.FAIL or run.database.read(is_last)
     return False
-
-
-def _repeated_step(replay: Replay, unreached: Iterable[str]) -> tuple[str, str] | None:
-    """Return (old name, new name) of a step that this run seems to have repeated under a new name, or None.
-
-    `unreached` lists the finished steps of earlier runs that this run has not called. Such a step alone
-    proves nothing, since a deploy may have removed it. A new step must also have its name, apart from an id
-    or a number.
-    """
-    history, calls = replay.history, list(replay.calls)
-    missed = sorted(
-        step for step in set(unreached).difference(history.unreached) if history.outcomes[step].kind is None
-    )
-    known = {*history.outcomes, *history.waits, *history.attempts}
-    rejoined = max((place for place, call in enumerate(calls) if call in known), default=0)
-    # Names that differ in a random id are always suspicious. Names that differ in a number, such as `try 1`
-    # and `try 2`, are often correct. They count only if the old step belongs to this attempt, and if the
-    # function went on from the new step to a call that an earlier run also made.
-    for varying, old, made in (
-        (_ID, missed, calls),
-        (_ID_OR_NUMBER, [step for step in missed if step in history.of_this_attempt], calls[:rejoined]),
-    ):
-        by_shape = {varying.sub("\0", step): step for step in old}
-        for call in made if old else ():
-            is_new = call in replay.finished and call not in known
-            if is_new and (step := by_shape.get(varying.sub("\0", call))):
-                return step, call
-    return None

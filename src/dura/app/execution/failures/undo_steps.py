@@ -18,22 +18,17 @@ from typing import Any, Final
 
 from dura.app.definitions.step_options import Undo
 from dura.app.execution.execution import Execution
-from dura.app.execution.failures.describe_failure import UndoFailed, in_one_line, reason_of
-from dura.app.execution.failures.timeouts import (
+from dura.app.execution.failures.describe_failure import UndoFailed, UndoHeldUp, in_one_line, reason_of
+from dura.app.execution.steps.abandoned_calls import (
     abandoned_in_other_task,
     abandoned_steps,
     held_back_until,
     next_check,
 )
-from dura.app.execution.failures.to_settlement import settle_now
-from dura.app.execution.spawn_calls import decide_spawns
 from dura.app.execution.steps.retries import function_failed
-from dura.app.execution.steps.save_outcome import mark_irreversible
 from dura.app.replay import undo_search
 from dura.app.replay.failure_policy import decisive, is_on_purpose, is_stored_as, passed_on
-from dura.app.replay.placeholders import GUESSES
 from dura.app.replay.replay import Stop
-from dura.app.replay.spawn_matching import Spawns
 from dura.base.clock import add_seconds
 from dura.base.log import log_failure, logger_of
 from dura.db.connection import Connection
@@ -68,33 +63,6 @@ failed children too, just as a requeue of the cancelled task would.
 """
 
 
-def begin_again(run: Execution, error: BaseException | None) -> bool:
-    """Prepare another replay if the last one missed some undo steps, and return whether to replay again.
-
-    Another replay can help in two cases:
-
-    - A stored value did not match its declared type. The first replay gets that error, since an earlier run
-      may have caught it. The second replay gets a placeholder for the value.
-    - The function got an exception that was rebuilt from the store, and lacks some attributes. Each replay
-      tries another substitute for them from `GUESSES`.
-    """
-    unfit = run.unfit_values
-    assert unfit is not None
-    if run.stopped or not undo_search.is_behind(run.replay):
-        return False
-    if error is not None and not unfit.hides_errors and isinstance(decisive(error), Unfit):
-        unfit.hides_errors = True
-
-    elif run.has_causes and run.guess + 1 < len(GUESSES):
-        run.guess += 1
-    else:
-        return False
-    run.replay.collect_again()
-    run.locals.clear()
-    run.known_spawns, run.exits = Spawns(run.replay), None
-    return True
-
-
 class Undoing:
     """Chooses the undo steps to call after the replay of a failed or cancelled task, and then ends the task.
 
@@ -104,11 +72,11 @@ class Undoing:
     def __init__(self, run: Execution, error: BaseException | None) -> None:
         assert run.replay.skipping is not None
         assert run.replay.ending is not None
-        assert run.unfit_values is not None
-        self.failures: list[StepFailed] = []
+        assert run.values.unfit is not None
+        self._failed: list[StepFailed] = []
         """The failures of the undo steps that this run has called."""
         self._run, self._skipping = run, run.replay.skipping
-        self._unfit = run.unfit_values
+        self._unfit = run.values.unfit
         self._held: dict[str, Unfit] = {}
         """The undo steps that cannot run because one of their arguments is a stored value of the wrong type.
 
@@ -119,11 +87,15 @@ class Undoing:
         """A finished irreversible call that the replay has not passed, although it has undo steps left to run."""
         self._follows_result = undo_search.follows_result(run.replay)
         self._error = error and decisive(error)
-        run.error = self._error
-        run.at_end.add(self._let_go)
+        run.failures.note_error(self._error)
+        run.failures.call_at_end(self._let_go)
+
+    def note_failure(self, failure: StepFailed) -> None:
+        """Record that an undo step has failed for good. The others still run."""
+        self._failed.append(failure)
 
     def _let_go(self) -> None:
-        self._error, self.failures = None, []
+        self._error, self._failed = None, []
 
     def steps(self) -> list[Undo]:
         """Return the undo steps that this version of the code can run, the latest first.
@@ -132,11 +104,11 @@ class Undoing:
             Stop: The undo steps cannot run now, for example because an abandoned step is still executing.
         """
         run = self._run
-        decide_spawns(run)
-        run.misused, run.exits = False, None
+        run.spawns.decide()
+        run.failures.begin_undoing()
         registered, finished = run.replay.begin_undoing(), run.replay.history.outcomes
-        if run.new_steps is not None:
-            registered = run.new_steps.begun_first(registered)
+        if run.steps.new_steps is not None:
+            registered = run.steps.new_steps.begun_first(registered)
         _ask_after_accident(run, self._ending)
         point = PointOfNoReturn(run, self._ending)
         if point.calls:
@@ -144,10 +116,10 @@ class Undoing:
             registered = [undo for undo in registered if undo.step not in run.replay.undos.waived]
         # Otherwise, the next run would mistake the outcomes of new undo steps for those of ordinary steps.
         if (changes := run.replay.undos.changes(run.replay.finished)) is not None:
-            run.change(step_attempts.record_undo_steps, changes)
+            run.store.change(step_attempts.record_undo_steps, changes)
             run.replay.undos.note_stored(changes)
         if not run.replay.has_returned and (step := point.passed()) is not None:
-            run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.WORK_LEFT, step))
+            run.store.report_discrepancy(NewDiscrepancy(DiscrepancyKind.WORK_LEFT, step))
         for undo in registered:
             if undo.step not in finished and (unfit := self._unfit.passed_to(undo)):
                 self._held[undo.step] = unfit
@@ -160,7 +132,7 @@ class Undoing:
             point.settle_own_doubts()
             return undos
         if (until := held_back_until(run, None, run.replay.history)) is not None:
-            raise run.pause(until)
+            raise run.lifecycle.pause(until)
         executing = abandoned_steps(run, run.replay.history)
         for undo in registered:
             if undo.options is not None and undo.options.timeout is not None:
@@ -177,14 +149,16 @@ class Undoing:
             family.begin_undoing(point, is_first=bool(undos) and self._ending.is_intact)
             return undos
         if undos and (until := next_check(run, executing)) is not None:
-            raise run.pause(until)
+            raise run.lifecycle.pause(until)
         message = (
             f"{reason.get('message', 'the task was cancelled')}. Step {', '.join(map(repr, executing))} is "
             "still running, so its outcome is unknown and no undo step has run. The task will run its undo "
             "steps when that step returns, or when you requeue the task."
         )
         origin = Origin.UNDOING if undos else Origin.DEADLINE
-        raise run.stop(self._failure(origin, message, step=next(iter(executing)), unknown=list(executing)))
+        raise run.lifecycle.stop(
+            self._failure(origin, message, step=next(iter(executing)), unknown=list(executing))
+        )
 
     def _ask_about_unreached(self) -> None:
         """Raise `Stop`, and wait for an operator, if the replay has not reached all `on_failure` steps.
@@ -213,13 +187,13 @@ class Undoing:
         attempts = run.definition.app.attempts
         # A new error between the steps may pass, as when the function reads from a database.
         is_new = self._has_slipped() and not self._has_ended_as_before()
-        if is_new and 1 + run.read(partial(failed_attempts, task_id=run.task_id)) < attempts:
-            raise run.fail_attempt(error, attempts)
+        if is_new and 1 + run.store.read(partial(failed_attempts, task_id=run.task_id)) < attempts:
+            raise run.failures.fail_attempt(error, attempts)
         task = run.claim.task
         log_failure(task.name, task.task_id, str(error), asks=True, exc_info=self._error)
         reason = reason_of(task, error, {failure_reasons.FINAL: True})
-        run.write(partial(undo_answer.ask_about_unreached, holder=run.holder, reason=reason))
-        raise run.park()
+        run.store.write(partial(undo_answer.ask_about_unreached, holder=run.holder, reason=reason))
+        raise run.lifecycle.park()
 
     def _unreached(self, missed: str, advice: str, advice_if_new: str) -> UndoFailed:
         """Return the error of a replay that has ended before the place `missed`."""
@@ -242,7 +216,7 @@ class Undoing:
             "outcome is unknown and no undo step has run. The task will run its undo steps when that call "
             "returns, or when you requeue the task."
         )
-        return self._run.stop(self._failure(Origin.UNDOING, message, descendant=task_id))
+        return self._run.lifecycle.stop(self._failure(Origin.UNDOING, message, descendant=task_id))
 
     def _waive_before(self, positions: dict[str, int | None]) -> None:
         """Drop the undo steps that were registered before the irreversible calls, and warn operators of that.
@@ -259,7 +233,7 @@ class Undoing:
             replay.undos.waive_unregistered()
         waived = replay.undos.waived
         left_out = encode(list(waived), "the undo steps") if waived else None
-        self._run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.IRREVERSIBLE, last, left_out))
+        self._run.store.report_discrepancy(NewDiscrepancy(DiscrepancyKind.IRREVERSIBLE, last, left_out))
         if waived and (reason := self._ending.reason):
             cause = f"{last!r} is irreversible" if last else "A copy keeps its original's work"
             advice = f"{cause}, so the task did not run these undo steps: {', '.join(map(repr, waived))}."
@@ -278,31 +252,31 @@ class Undoing:
         missed = self._missed()
         if missed is not None and self._ending.skips_unreached:
             if not self._left_out():
-                run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
+                run.store.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
             missed = None
         elif missed is None and self._unfit.first is None:
             self._report_crash()
         if self._unfit.first is not None and (missed or self._held or self._may_hide_steps()):
-            run.leave_to_others(self._holdup(self._unfit.used or self._unfit.first))
+            run.lifecycle.leave_to_others(self._holdup(self._unfit.used or self._unfit.first))
         elif missed is not None:
             left = " Undo steps that it registers with `on_failure` from that point on did not run."
             remedy = "Correct the function so that it reaches that point, and requeue the task."
             error = self._unreached(missed, f"{left} {remedy}", f"{left} {runs_it}")
             function_failed(run, error, run.definition.app.attempts)
-        elif self.failures:
+        elif self._failed:
             message = (
-                f"{'; '.join(map(str, self.failures))}. The task "
+                f"{'; '.join(map(str, self._failed))}. The task "
                 f"{'was cancelled' if cancelled else 'had failed'}, and this should have "
                 f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
             )
             if self._was_diverted():
                 # The failed undo step may never succeed, so this report cannot wait for it.
                 self._report_left_out()
-            run.error = self.failures[0]
-            run.stop(self._failure(Origin.UNDOING, message, step=self.failures[0].step, **facts))
+            run.failures.note_error(self._failed[0])
+            run.lifecycle.stop(self._failure(Origin.UNDOING, message, step=self._failed[0].step, **facts))
         elif not (run.replay.undos.registered or run.replay.undos.unregistered()):
-            settle_now(run, partial(end_intact, reason=reason))
-            run.stop()
+            run.store.settle_now(partial(end_intact, reason=reason))
+            run.lifecycle.stop()
         else:
             for step in run.replay.undos.unregistered():
                 logger.warning(
@@ -310,8 +284,8 @@ class Undoing:
                 )
             self._report_left_out()
             steps, only_exits = list(run.replay.undos.registered), run.replay.undos.are_only_exits()
-            settle_now(run, partial(end_undone, reason=reason, undo_steps=steps, only_exits=only_exits))
-            run.stop()
+            run.store.settle_now(partial(end_undone, reason=reason, undo_steps=steps, only_exits=only_exits))
+            run.lifecycle.stop()
 
     def _was_diverted(self) -> bool:
         """Whether a requeue is the reason why the replay took another path than the earlier runs.
@@ -332,7 +306,9 @@ class Undoing:
     def _report_left_out(self) -> None:
         """Warn operators of the undo steps that an earlier run registered, but that will never run."""
         if steps := self._left_out():
-            self._run.report_discrepancy(*(NewDiscrepancy(DiscrepancyKind.UNDO_LEFT, step) for step in steps))
+            self._run.store.report_discrepancy(
+                *(NewDiscrepancy(DiscrepancyKind.UNDO_LEFT, step) for step in steps)
+            )
 
     def _report_crash(self) -> None:
         """Warn operators if an unexpected exception in the replay may have kept an undo step from being registered.
@@ -345,7 +321,7 @@ class Undoing:
         is_suspect = not self._has_ended_as_before() or self._follows_result
         has_crashed = run.definition.takes_context and self._has_slipped() and is_suspect
         if has_crashed or run.replay.history.has_lost_result:
-            run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
+            run.store.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
 
     def _holdup(self, stopped_by: Unfit) -> Unfit:
         """Return an error that says which undo step is blocked by which unreadable stored value.
@@ -354,9 +330,7 @@ class Undoing:
         """
         waiting = self._held or dict.fromkeys(reversed(self._run.replay.undos.unregistered()), stopped_by)
         causes = [f"the undo step {step!r} waits, because of {error}" for step, error in waiting.items()]
-        holdup = Unfit(causes[0] if causes else f"the undo steps wait, because of {stopped_by}")
-        holdup.delays_undo = True
-        return holdup
+        return UndoHeldUp(causes[0] if causes else f"the undo steps wait, because of {stopped_by}")
 
     def _may_hide_steps(self) -> bool:
         """Whether an unreadable stored value stopped the replay, and the undo steps after it are unknown."""
@@ -405,7 +379,7 @@ class Undoing:
         """
         kind = UndoFailed.__name__ if origin is Origin.UNDOING else self._ending.reason["type"]
         reason = {"type": kind, "message": message, **facts} | failure_reasons.of_origin(origin, kind)
-        task, error = self._run.claim.task, next(iter(self.failures), None)
+        task, error = self._run.claim.task, next(iter(self._failed), None)
         log_failure(task.name, task.task_id, message, exc_info=error)
         text = encode(
             reason | {failure_reasons.FINAL: True, failure_reasons.CAUSE: self._ending.reason or None},
@@ -426,7 +400,7 @@ class PointOfNoReturn:
         self._reads = not run.is_dry and bool(
             (self._decides and self._owes) or replay.history.marked or replay.history.attempts
         )
-        self._begun = run.read(self._steps) if self._reads else []
+        self._begun = run.store.read(self._steps) if self._reads else []
         self._finished = {each.call: each.position for each in with_effect(self._begun, Effect.FINISHED)}
         decided = self._finished if self._decides and self._owes else {}
         self.positions = {call: self._finished.get(call) for call in ending.irreversible} | decided
@@ -464,7 +438,7 @@ class PointOfNoReturn:
         own = [each for each in self._begun if each.task_id == run.task_id]
         doubts = with_effect(own, Effect.IN_DOUBT)
         is_passed_up = bool(doubts) and all(each.is_irreversible for each in doubts)
-        if not (is_passed_up and run.read(partial(is_stopped_for_undoing, task_id=run.task_id))):
+        if not (is_passed_up and run.store.read(partial(is_stopped_for_undoing, task_id=run.task_id))):
             self._settle(own)
 
     def is_current(self, connection: Connection) -> bool:
@@ -479,19 +453,19 @@ class PointOfNoReturn:
         if not self._decides:
             return
         if with_effect(steps, Effect.EXECUTING):
-            raise run.pause(add_seconds(run.guarded(run.database.now), _CHECK_AGAIN_SECONDS))
+            raise run.lifecycle.pause(add_seconds(run.store.guarded(run.database.now), _CHECK_AGAIN_SECONDS))
         if doubts := with_effect(steps, Effect.IN_DOUBT):
             ask = partial(
                 ask_about_doubts, holder=run.holder, reason=json.dumps(self._reason_to_ask()),
                 seen=self._begun, of_family=self._owes,
             )  # fmt: skip
-            if not run.write(ask):
-                raise run.pause()
+            if not run.store.write(ask):
+                raise run.lifecycle.pause()
             logger.warning(
                 "%s: task %s has stopped, and waits for your answer (`dura answer`) on whether step %r took effect",
                 *(run.claim.task.name, run.task_id, doubts[0].step),
             )
-            raise run.park()
+            raise run.lifecycle.park()
 
     def _reason_to_ask(self) -> dict[str, Any]:
         """Return the failure reason to store while an operator is asked whether an irreversible step took effect.
@@ -500,7 +474,7 @@ class PointOfNoReturn:
         answers `again` to resume the task, those steps are retried.
         """
         reason, handled = self._ending.reason or _CANCELLED, self._run.replay.handled_failures()
-        if (error := self._run.error) is not None:
+        if (error := self._run.failures.error) is not None:
             reason = reason | present(
                 {HANDLED: dict(handled), PASSES_ON: list(passed_on(error, set(handled.values())))}
             )
@@ -512,7 +486,7 @@ class PointOfNoReturn:
         for name, step in self._run.replay.undos.irreversible.items():
             was_called = name in history.outcomes or step.first_name in history.attempts
             if was_called and step.first_name not in history.marked:
-                mark_irreversible(self._run, step)
+                self._run.steps.mark_irreversible(step)
 
     def _steps(self, connection: Connection) -> list[Begun]:
         of_family = self._decides and self._owes
@@ -538,22 +512,24 @@ class FamilyStop:
         if not self._cancels:
             return {}
         run = self._run
-        if not run.write(partial(stop_descendants.stop_or_sleep, holder=run.holder)):
-            raise run.park()
+        if not run.store.write(partial(stop_descendants.stop_or_sleep, holder=run.holder)):
+            raise run.lifecycle.park()
         overdue = {}
-        for task_id, run_id in run.read(partial(stop_descendants.with_abandoned_calls, task_id=run.task_id)):
-            history = run.read(partial(read_history, task_id=task_id, run_id=run_id))
+        for task_id, run_id in run.store.read(
+            partial(stop_descendants.with_abandoned_calls, task_id=run.task_id)
+        ):
+            history = run.store.read(partial(read_history, task_id=task_id, run_id=run_id))
             until, executing = abandoned_in_other_task(run, task_id, history)
             if until is not None:
                 awaited = stop_descendants.Awaited(task_id, until)
-                run.write(partial(stop_descendants.sleep_for, holder=run.holder, awaited=awaited))
-                raise run.park()
+                run.store.write(partial(stop_descendants.sleep_for, holder=run.holder, awaited=awaited))
+                raise run.lifecycle.park()
             if executing:
                 overdue[task_id] = next(iter(executing))
         if not overdue:
             return {}
         # A requeue after such a failure says that the calls need not be waited for.
-        was_requeued = run.read(partial(follows_unknown_outcome, task_id=run.task_id))
+        was_requeued = run.store.read(partial(follows_unknown_outcome, task_id=run.task_id))
         return {} if was_requeued else overdue
 
     def begin_undoing(self, point: PointOfNoReturn, *, is_first: bool) -> None:
@@ -565,18 +541,18 @@ class FamilyStop:
         run, holder = self._run, self._run.holder
 
         def operation(tx: Transaction) -> Callable[[], Stop] | None:
-            task_id = run.held(tx)
+            task_id = run.store.held(tx)
             if self._cancels and not stop_descendants.stop_or_sleep(tx, holder):
-                return run.park
+                return run.lifecycle.park
             if is_first and not point.is_current(tx.connection):
-                return run.pause
+                return run.lifecycle.pause
             if self._applies:
                 stop_descendants.record_undo_begins(tx, task_id)
             if is_first:
                 stop_descendants.record_undo_call(tx, task_id, point.calls)
             return None
 
-        if (self._applies or is_first) and not run.is_dry and (end_run := run.write(operation)):
+        if (self._applies or is_first) and not run.is_dry and (end_run := run.store.write(operation)):
             raise end_run()
 
 
@@ -602,5 +578,5 @@ def _ask_after_accident(run: Execution, ending: Ending) -> None:
     is_undecided = ending.is_accident and ending.is_intact and not run.is_dry
     if is_undecided and run.definition.asks_before_undo and run.replay.undos.takes_back_steps():
         ask = partial(undo_answer.ask_instead, holder=run.holder, reason=json.dumps(ending.reason))
-        if run.write(ask):
-            raise run.park()
+        if run.store.write(ask):
+            raise run.lifecycle.park()

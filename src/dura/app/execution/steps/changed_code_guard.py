@@ -16,7 +16,7 @@ by in the next attempt, and may itself be called before the replay has come to t
 """
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -30,11 +30,11 @@ lazy import asyncio
 
 from dura.app.definitions.step_options import StepCall, Undo
 from dura.app.definitions.task_definition import Definition
-from dura.app.execution.execution_observer import Policy
+from dura.app.execution.lifecycle import Lifecycle
+from dura.app.execution.store_access import StoreAccess
 from dura.app.replay.replay import UNDOING, Replay
 from dura.app.replay.spawn_matching import ByParams, Spawn
 from dura.base.reserved_names import UNDO_QUESTION
-from dura.db.connection import Connection
 from dura.errors import EventTimeout, StepFailed, TaskFailed, Unfit
 from dura.records.code_change import CallKind, CodeChange
 from dura.records.constants import NOT_STEPS
@@ -68,26 +68,6 @@ class Awaiting(Protocol):
         """Whether the function has made the call `name`, and is still waiting for its outcome."""
 
 
-class Checked(Protocol):
-    """What the check needs of its `Execution`, which documents these names."""
-
-    definition: Definition
-    claim: Claim
-    replay: Replay
-    policy: Policy | None
-    is_dry: bool
-    sends: dict[str, Numbered | None]
-
-    def read[R](self, query: Callable[[Connection], R]) -> R:
-        """Run a query."""
-
-    def change(self, operation: Callable[..., object], *args: Any) -> None:
-        """Commit a change under the claim."""
-
-    def leave_to_others(self, why: Exception) -> BaseException:
-        """End the execution."""
-
-
 @dataclass(slots=True, eq=False)
 class _Finished:
     """Finished steps that have the same role and the same place."""
@@ -109,23 +89,35 @@ class NewSteps:
     branches of an async function catch up with their finished steps.
     """
 
-    def __init__(self, run: Checked) -> None:
+    def __init__(
+        self,
+        definition: Definition,
+        claim: Claim,
+        replay: Replay,
+        lifecycle: Lifecycle,
+        store: StoreAccess,
+        sends: Mapping[str, Numbered | None],
+    ) -> None:
         self.unchecked: dict[str, list[_Finished]] = {}
         """The new calls that were made before the task's place, each with the steps that may be ahead of it."""
-        self._run, self._replay = run, run.replay
+        self._definition, self._claim, self._replay = definition, claim, replay
+        self._lifecycle, self._store, self._sends = lifecycle, store, sends
+        self._loop: Awaiting | None = None
         self._after_failure: set[str] = set()
         """Those of the calls that handle a stored failure. Unlike other handlers, they recur in every replay."""
         self._undos_of_helpers: set[str] = set()
         """The undo steps that were registered by code which the checksums miss."""
-        self._thread: int | None = None if run.definition.is_async else get_ident()
+        self._thread: int | None = None if definition.is_async else get_ident()
 
-    def note_call(
-        self, name: str, step: StepCall | None, loop: Awaiting | None, *, may_repeat: bool = False
-    ) -> None:
+    def watch(self, loop: Awaiting) -> None:
+        """Ask `loop` from now on which calls an async function is still awaiting."""
+        self._loop = loop
+
+    def note_call(self, name: str, step: StepCall | None = None, *, may_repeat: bool = False) -> None:
         """Note that the function makes a call which has no outcome. `may_repeat` checks it in unchanged code too."""
 
         def has_passed(call: str) -> bool:
-            return self._has_reached(call) and not (loop and loop.is_awaited(call))
+            return self._has_reached(call) and not (self._loop and self._loop.is_awaited(call))
 
         names, ahead = [name] if step is None else step.names, []
         for finished in self._finished:
@@ -189,10 +181,10 @@ class NewSteps:
         ):  # The task moves on, so no replay comes back to the handlers and exits that it has passed.
             self._finished = [each for each in self._finished if each.role is None]
 
-    def check_spawns(self, spawns: Sequence[Spawn], loop: Awaiting | None, *, may_write: bool) -> None:
+    def check_spawns(self, spawns: Sequence[Spawn], *, may_write: bool) -> None:
         """Leave the task to other code if a new spawn repeats a finished one that had another scope, key or name."""
         for spawn in spawns:
-            self.note_call(spawn.step, None, loop, may_repeat=self._may_have_another_key(spawn))
+            self.note_call(spawn.step, may_repeat=self._may_have_another_key(spawn))
             for step in self._equal_calls(spawn.step, spawn.params):
                 if self._is_same_job(spawn, step):
                     self._refuse_call(spawn.step, step, may_write=may_write)
@@ -204,7 +196,7 @@ class NewSteps:
         for finished in {each for call in calls for each in self.unchecked.get(call, ())}:
             if finished.role is None and not finished.is_place_stored:
                 if steps := [step for step in finished.steps[finished.called :] if not self._is_called(step)]:
-                    self._run.change(keep_place, steps, finished.place)
+                    self._store.change(keep_place, steps, finished.place)
                 finished.is_place_stored = True
         for call in calls:
             self.unchecked.pop(call, None)
@@ -214,7 +206,7 @@ class NewSteps:
     def _finished(self) -> list[_Finished]:
         """The finished steps that the function had not called at its first new call."""
         found: dict[tuple[str | None, tuple[str, ...] | None, bool], _Finished] = {}
-        history, checksums = self._replay.history, self._run.definition.step_checksums
+        history, checksums = self._replay.history, self._definition.step_checksums
         for name, (code, role, place) in history.steps.items():
             if name in history.outcomes and not self._is_called(name):
                 has_changed = code != checksums.of(name)
@@ -267,18 +259,18 @@ class NewSteps:
         """Whether the call `name`, which the function is making, comes through code that the checksums miss."""
         if self._replay.phase is UNDOING:
             return name in self._undos_of_helpers
-        task = self._run.definition
+        task = self._definition
         own, covered = OwnCode(task.fn), task.step_checksums.covered
 
         def is_inside_function(frame: FrameType) -> bool:
             return frame.f_code is not own.code and frame.f_globals.get("__name__") not in _HANDLERS
 
-        stacks = _calling_stacks(self._run.claim.handler.async_task)
+        stacks = _calling_stacks(self._claim.handler.async_task)
         frames = (frame for stack in stacks for frame in takewhile(is_inside_function, stack))
         return any(own.has(frame) and frame.f_code not in covered for frame in frames)
 
     def _check_send(self, step: StepCall) -> None:
-        if (record := self._run.sends.get(step.name)) is not None and record.params is not None:
+        if (record := self._sends.get(step.name)) is not None and record.params is not None:
             for earlier in self._equal_calls(step.name, record.params):
                 self._refuse_call(step.name, earlier, may_write=True)
         self.note_places([step.name])
@@ -315,10 +307,10 @@ class NewSteps:
         """Whether the child of `step` has the spawn's name or one that the application has lost, and another key."""
         if (outcome := self._replay.history.outcomes[step]).kind != spawn.kind:
             return False
-        child = self._run.read(partial(name_and_key, task_id=child_in(step, outcome)))
+        child = self._store.read(partial(name_and_key, task_id=child_in(step, outcome)))
         if child is None or (child[1] is not None and child[1] == spawn.new.idempotency_key):
             return False
-        return child[0] == spawn.new.task_name or child[0] not in self._run.definition.app.tasks
+        return child[0] == spawn.new.task_name or child[0] not in self._definition.app.tasks
 
     def _refuse_call(self, name: str, finished: str, *, may_write: bool) -> None:
         if may_write:
@@ -326,12 +318,12 @@ class NewSteps:
         self._refuse(CodeChange(kind=CallKind.SPAWN, called=name, finished=finished))
 
     def _refuse(self, change: CodeChange) -> None:
-        if self._run.policy is not None and self._run.is_dry:
+        if self._claim.policy is not None and self._store.is_dry:
             # A dry run goes on, to find the other steps too.
-            self._run.policy.note_held(change.called, change.finished)
+            self._claim.policy.note_held(change.called, change.finished)
             return
         self._replay.note_check(change.called, is_passed=False)
-        raise self._run.leave_to_others(CodeChanged(change))
+        raise self._lifecycle.leave_to_others(CodeChanged(change))
 
 
 def _calling_stacks(main: asyncio.Task[Any] | None) -> list[list[FrameType]]:

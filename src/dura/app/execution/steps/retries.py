@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from dura.app.definitions.step_options import StepCall
-from dura.app.execution.execution import Execution, ends_run
+from dura.app.execution.execution import Execution
 from dura.app.execution.failures.describe_failure import (
     in_one_line,
     note_wrong_loop,
@@ -16,18 +16,15 @@ from dura.app.execution.failures.describe_failure import (
     trace,
     with_type,
 )
-from dura.app.execution.spawn_calls import decide_spawns
-from dura.app.execution.steps.save_outcome import failed_call, record_declined, record_lost_result
 from dura.app.replay.failure_policy import Next, Verdict, classify, is_for_good, is_on_purpose, members
 from dura.app.replay.replay import Stop
 from dura.base.log import log_failure, logger_of
 from dura.base.text.display import printable
 from dura.db.settlement import Settlement
-from dura.db.transaction import Transaction
 from dura.errors import NotStorable, RetryAfter
-from dura.records.step_outcomes import Attempts, Stored
+from dura.records.step_outcomes import Stored
 from dura.store.spawning import child_tasks
-from dura.store.steps import failure_reasons, once_steps, step_attempts
+from dura.store.steps import failure_reasons
 from dura.store.steps.task_history import mark_failure_path
 from dura.store.undo import descendants
 from dura.store.waits.streams import BETWEEN_STEPS
@@ -61,35 +58,40 @@ def step_failed(
 
     `was_called` is False if a hook raised the exception before the step's function was called.
     """
-    if run.is_outage(error):
+    if run.failures.is_outage(error):
         raise _hand_back(run, error) from error
     # The call failed only because the workers are stopping, so it uses up no attempt. For a step with
     # `once=True`, it remains unknown whether the call had its effect.
     if was_called and is_due_to_stop(run.claim, error):
         raise _hand_back_at_stop(run, f"step {step.name!r}", error) from error
     note_wrong_loop(error)
-    run.note_failure(step.name, error)
+    run.failures.note_failure(step.name, error)
     task, before = run.claim.task, run.replay.history.attempts_of(step.first_name)
     named, made = (task.name, step.name, task.task_id), before.failures + 1
-    call = failed_call(run, step.name, step.first_name, error)
-    if run.outbox is not None:
-        run.guarded(run.outbox.withdraw, step.first_name)
+    call = run.steps.failed_call(step.name, step.first_name, error)
+    if run.store.outbox is not None:
+        run.store.guarded(run.store.outbox.withdraw, step.first_name)
     attempts, options, once = step.attempts, step.options, step.is_once and was_called
     give_up_on = () if options is None else options.give_up_on
     verdict = classify(
-        error, in_step=True, give_up_on=give_up_on, misused=run.misused, is_last=made >= attempts, once=once
+        error,
+        in_step=True,
+        give_up_on=give_up_on,
+        misused=run.failures.misused,
+        is_last=made >= attempts,
+        once=once,
     )
     on_purpose = verdict.next is Next.GIVE_UP and is_on_purpose(error, give_up_on)
     if on_purpose or verdict.next is Next.PAUSE or not was_called:
-        record_declined(run, step)
+        run.steps.record_declined(step)
     if verdict.next is Next.PAUSE:
         seconds = _seconds(run, verdict)
         logger.info("%s: step %r of task %s %s: %s", *named, _after_pause(run, seconds), verdict.pause)
         return Retry(_pause(run, step, verdict, seconds))
     if verdict.next is Next.GIVE_UP:
         log_failure(task.name, task.task_id, with_type(error), step=step.name, exc_info=trace(error))
-        run.last_calls[step.name] = call, step.result_form()
-        run.failure_path.note_failed_step(step.name, error)
+        run.steps.note_last_call(step, call)
+        run.failures.path.note_failed_step(step.name, error)
         return outcome_of_failure(
             error,
             made,
@@ -104,21 +106,24 @@ def step_failed(
             logger.warning("%s: step %r of task %s failed: %s", *named, line, exc_info=first_trace)
         # A step with `once=True` must not be repeated automatically. So this retry, which is due immediately,
         # asks an operator what to do.
-        return Retry(postpone(run, step, counted, 0, printable(line), call, in_doubt=True))
+        return Retry(run.steps.postpone(step, counted, 0, printable(line), call, in_doubt=True))
     delay = max(
-        run.guarded(
-            run.retry_delay, made, None if options is None else options.retry, run.definition.app.retry
+        run.store.guarded(
+            run.failures.retry_delay,
+            made,
+            None if options is None else options.retry,
+            run.definition.app.retry,
         ),
         _seconds(run, verdict),
     )
     logger.warning(
         "%s: step %r of task %s failed, attempt %d of %d; %s: %s",
-        *(*named, made, attempts, run.next_attempt(delay), line),
+        *(*named, made, attempts, run.failures.next_attempt(delay), line),
         exc_info=first_trace,
     )
     if run.definition.warns_of_step_retry and "step retry" not in run.definition.warnings:
         _warn_of_step_retry(run, step)
-    due_at = postpone(run, step, counted, delay, printable(line), call)
+    due_at = run.steps.postpone(step, counted, delay, printable(line), call)
     return Retry(due_at, Settlement.failure(task, reason_of(task, error, {failure_reasons.STEP: step.name})))
 
 
@@ -127,23 +132,23 @@ def result_lost(run: Execution, step: StepCall, error: NotStorable) -> Retry:
 
     The step has happened, so it must neither fail nor be called again.
     """
-    run.note_failure(step.name, error)
+    run.failures.note_failure(step.name, error)
     log_failure(run.claim.task.name, run.task_id, with_type(error), step=step.name, exc_info=trace(error))
-    return Retry(record_lost_result(run, step, error))
+    return Retry(run.steps.record_lost_result(step, error))
 
 
 def cancelled_step_failed(run: Execution, step: StepCall, error: BaseException) -> None:
     """Record the exception of a cancelled step call for the monitor, without using up an attempt."""
     if not all(isinstance(each, RetryAfter) for each in members(error)):
-        call = failed_call(run, step.name, step.first_name, error)
-        run.last_calls[step.name] = call, step.result_form()
+        call = run.steps.failed_call(step.name, step.first_name, error)
+        run.steps.note_last_call(step, call)
 
 
 def reset_poll_failures(run: Execution, step: StepCall) -> None:
     """Reset the failure count of a poll step after a call that did not fail."""
     before = run.replay.history.attempts_of(step.first_name)
     if before.failures:
-        postpone(run, step, before._replace(failures=0), 0, None)
+        run.steps.postpone(step, before._replace(failures=0), 0, None)
 
 
 def function_failed(run: Execution, raised: BaseException, attempts: int) -> None:
@@ -153,93 +158,55 @@ def function_failed(run: Execution, raised: BaseException, attempts: int) -> Non
         _mark_fatal_calls(run, raised)
         _hand_back_at_stop(run, "the function", raised)
         return
-    if run.refusal is not None and any(isinstance(each, AttributeError) for each in members(raised)):
+    if run.values.refusal is not None and any(isinstance(each, AttributeError) for each in members(raised)):
         # The function was given a stored object whose `__post_init__` had failed. That may be why an
         # attribute is missing, so leave the task to workers with other code.
-        run.leave_to_others(run.refusal)
+        run.lifecycle.leave_to_others(run.values.refusal)
         return
     note_wrong_loop(raised)
     give_up_on = run.definition.give_up_on if is_working else ()
-    verdict = classify(raised, in_step=False, give_up_on=give_up_on, misused=run.misused)
-    run.note_failure(None, raised)
-    if not run.definition.takes_context and run.outbox is not None:
+    verdict = classify(raised, in_step=False, give_up_on=give_up_on, misused=run.failures.misused)
+    run.failures.note_failure(None, raised)
+    if not run.definition.takes_context and run.store.outbox is not None:
         # Withdraw the stream items that this failed attempt has published. If this write fails, the next run
         # does it.
-        run.outbox.withdraw_failed(everything=True)
+        run.store.outbox.withdraw_failed(everything=True)
     if is_working:
-        decide_spawns(run)
+        run.spawns.decide()
         _mark_fatal_calls(run, raised)
-        if void := run.failure_path.void_writes(raised):
-            run.change(mark_failure_path, void)
-        run.reactions = run.failure_path.reactions(raised, run.unwinding.copy())
+        if void := run.failures.path.void_writes(raised):
+            run.store.change(mark_failure_path, void)
+        run.failures.note_reactions(raised)
     error = verdict.error
-    if run.is_outage(error):
+    if run.failures.is_outage(error):
         _hand_back(run, error)
     elif verdict.next is Next.GIVE_UP:
-        run.fail_for_good(error, on_purpose=is_on_purpose(raised, give_up_on))
+        run.failures.fail_for_good(error, on_purpose=is_on_purpose(raised, give_up_on))
     elif verdict.next is Next.DEFER:
-        run.leave_to_others(error)  # type: ignore[arg-type]
+        run.lifecycle.leave_to_others(error)  # type: ignore[arg-type]
     elif verdict.next is Next.PAUSE:
         seconds = _seconds(run, verdict)
         logger.info("%s: task %s %s: %s", task.name, task.task_id, _after_pause(run, seconds), error)
-        run.pause(_pause(run, None, verdict, seconds))
+        run.lifecycle.pause(_pause(run, None, verdict, seconds))
     elif is_working and _times_out_beside_children(run, raised):
-        run.fail_for_good(error, on_purpose=True)
+        run.failures.fail_for_good(error, on_purpose=True)
     else:
         # The error is retried, so it does not match `give_up_on`, and `()` is passed for that. It can still
         # be an expected failure ("on purpose"), such as the timeout of a wait.
-        run.fail_attempt(error, attempts, _seconds(run, verdict), on_purpose=is_on_purpose(raised, ()))
-    if run.definition.takes_context and run.error is None and is_working:
+        run.failures.fail_attempt(
+            error, attempts, _seconds(run, verdict), on_purpose=is_on_purpose(raised, ())
+        )
+    if run.definition.takes_context and run.failures.error is None and is_working:
         _warn_of_unwinding(run, raised)
         # Withdraw the stream items published since the last step. A replay skips as many items as are stored.
         # So if these stayed, the next attempt could not publish different items in their place.
-        if run.outbox is not None:
-            run.outbox.withdraw_failed(everything=False)
-
-
-@ends_run
-def postpone(
-    run: Execution,
-    step: StepCall | None,
-    counted: Attempts,
-    delay: float,
-    reason: str | None,
-    call: step_attempts.Failure | None = None,
-    *,
-    in_doubt: bool = False,
-) -> str:
-    """Store the attempt counts and backoff of a step, and return the time at which its next attempt is due.
-
-    The write is retried while the store is temporarily failing.
-
-    Args:
-        run: The execution.
-        step: The step, or None for the code between the steps.
-        counted: The new counts of failures and pauses.
-        delay: Seconds until the next attempt.
-        reason: Why the attempt is postponed, for display.
-        call: The failed call to store, if there is one.
-        in_doubt: Whether the step must not be called again without asking an operator.
-    """
-    database, name, allowed, form = run.database, BETWEEN_STEPS, None, None
-    if step is not None:
-        name, form = step.first_name, step.result_form()
-        allowed = None if step.is_once else step.attempts
-
-    def operation(tx: Transaction) -> Attempts:
-        if step is not None and step.is_once and not in_doubt:
-            once_steps.clear(tx, run.held(tx), step.names)
-        return step_attempts.postpone(tx, run.holder, name, counted, delay, reason, allowed, call, form)
-
-    run.claim.handler.note_move(database.stopwatch())
-    stored = run.retry_during_outage(name, partial(database.write, operation))
-    run.replay.record_attempts(name, stored)
-    return stored.due_at or database.now()
+        if run.store.outbox is not None:
+            run.store.outbox.withdraw_failed(everything=False)
 
 
 def _mark_fatal_calls(run: Execution, raised: BaseException) -> None:
-    if steps := run.failure_path.fatal_calls(raised):
-        run.change(child_tasks.record_fatal, steps)
+    if steps := run.failures.path.fatal_calls(raised):
+        run.store.change(child_tasks.record_fatal, steps)
 
 
 def _times_out_beside_children(run: Execution, raised: BaseException) -> bool:
@@ -251,14 +218,14 @@ def _times_out_beside_children(run: Execution, raised: BaseException) -> bool:
     cancels = run.definition.undo_cancels_children and run.replay.undos.takes_back_steps() and not run.is_dry
     if not (cancels and is_for_good(raised, ())):
         return False
-    members = run.read(partial(descendants.descendants, task_id=run.task_id))
+    members = run.store.read(partial(descendants.descendants, task_id=run.task_id))
     return any(each.is_live and each.is_own for each in members)
 
 
 def _warn_of_step_retry(run: Execution, step: StepCall) -> None:
     # Do not advise users to disable the retries of an undo step, an `on_exit` step or a poll.
     should_repeat = run.replay.ending is not None or step.is_exit or step.poll is not None
-    if should_repeat or step.has_own_retries or run.is_cancelled():
+    if should_repeat or step.has_own_retries or run.lifecycle.is_cancelled():
         return
     if run.definition.warnings.is_first("step retry"):
         logger.warning(
@@ -271,8 +238,8 @@ def _warn_of_step_retry(run: Execution, step: StepCall) -> None:
 
 def _warn_of_unwinding(run: Execution, raised: BaseException) -> None:
     passing = {id(each) for each in members(raised)}
-    for step, error in run.unwinding.copy().items():
-        if any(id(each) in passing for each in members(error)) and not run.failure_path.is_void(step):
+    for step, error in run.failures.handling.items():
+        if any(id(each) in passing for each in members(error)) and not run.failures.path.is_void(step):
             logger.warning(
                 "%s: step %r of task %s ran while the exception %s was propagating, and the task will now be "
                 "retried. The step will not run again. If it is a cleanup step, the next attempt will run "
@@ -284,7 +251,7 @@ def _warn_of_unwinding(run: Execution, raised: BaseException) -> None:
 
 def _hand_back(run: Execution, error: BaseException) -> Stop:
     logger.info("%s: task %s stopped: %s", run.claim.task.name, run.task_id, error)
-    return run.pause()
+    return run.lifecycle.pause()
 
 
 def _hand_back_at_stop(run: Execution, what: str, error: BaseException) -> Stop:
@@ -293,11 +260,11 @@ def _hand_back_at_stop(run: Execution, what: str, error: BaseException) -> Stop:
         "attempt: %s",
         *(run.claim.task.name, what, run.task_id, in_one_line(error)),
     )
-    return run.cut_short()
+    return run.lifecycle.cut_short()
 
 
 def _after_pause(run: Execution, seconds: float) -> str:
-    if run.is_cancelled():
+    if run.lifecycle.is_cancelled():
         return "is not tried again, because the task is cancelled"
     return f"is tried again in {seconds:.3g} s"
 
@@ -322,4 +289,4 @@ def _pause(run: Execution, step: StepCall | None, verdict: Verdict, seconds: flo
     """
     before = run.replay.history.attempts_of(BETWEEN_STEPS if step is None else step.first_name)
     reason = printable(in_one_line(verdict.pause or verdict.error))
-    return postpone(run, step, before._replace(pauses=before.pauses + 1), seconds, reason)
+    return run.steps.postpone(step, before._replace(pauses=before.pauses + 1), seconds, reason)

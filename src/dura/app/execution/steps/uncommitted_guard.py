@@ -15,7 +15,8 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakSet
 
 from dura.app.definitions.step_options import StepCall
-from dura.app.execution.execution import Execution, current_attempt
+from dura.app.execution.calling_code import current_attempt
+from dura.app.execution.execution import Execution
 from dura.base.runtime.locks import Lock
 from dura.errors import NotStorable, Unfit
 from dura.store.claims.claim import current
@@ -39,7 +40,7 @@ def refuse_inside_atomic(run: Execution, step: StepCall) -> None:
     is_inside = run.loop is None and atomic_depth() > run.claim.handler.outer_atomics
     # A send is stored as a step too, but writes only to the store.
     if is_inside and NewMessage not in map(type, step.args):
-        raise run.leave_to_others(
+        raise run.lifecycle.leave_to_others(
             Unfit(
                 f"step {step.name!r} is inside `transaction.atomic`, so a wait or a retry would roll back "
                 "what it writes. The step was not called. Move the transaction into the step."

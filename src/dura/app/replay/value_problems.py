@@ -1,0 +1,56 @@
+"""What an execution has found wrong with the stored values and exceptions that its function was given."""
+
+from collections.abc import Callable
+from typing import NoReturn
+
+from dura.app.replay.failure_policy import decisive
+from dura.app.replay.placeholders import GUESSES, Missing, UnfitValues
+from dura.errors import Unfit
+
+
+class ValueProblems:
+    """The stored values of one execution that are incomplete, or that today's code rejects."""
+
+    refusal: Unfit | None = None
+    """The error of a stored value that the function was given although a newer check rejects it."""
+    has_rebuilt_errors = False
+    """Whether the function may have been given an exception that was rebuilt from the store."""
+    unfit: UnfitValues | None = None
+    """The placeholders for unreadable stored values, if the task is being undone."""
+    _guess = 0
+
+    def use_placeholders(self, needs: Callable[[Unfit], NoReturn]) -> None:
+        """Replace unreadable values with placeholders, whose use calls `needs`."""
+        self.unfit = UnfitValues(needs)
+
+    def accept(self, refusal: Unfit) -> None:
+        """Record that the function gets a value although it has failed validation."""
+        self.refusal = refusal
+
+    def note_rebuilt_error(self) -> None:
+        """Record that the function may get an exception that lacks some of its parts."""
+        self.has_rebuilt_errors = True
+
+    @property
+    def guess(self) -> Missing:
+        """What replaces the missing parts of rebuilt exceptions while the task is undone."""
+        return GUESSES[self._guess]
+
+    def try_other_substitutes(self, error: BaseException | None) -> bool:
+        """Prepare a further replay for the undo steps, after one has ended too early. Return False if none can help.
+
+        Another replay can help in two cases:
+
+        - A stored value did not match its declared type. The first replay gets that `error`, since an earlier run
+          may have caught it. The second replay gets a placeholder for the value.
+        - The function got an exception that was rebuilt from the store, and lacks some attributes. Each replay
+          tries another substitute for them from `GUESSES`.
+        """
+        assert self.unfit is not None
+        if error is not None and not self.unfit.hides_errors and isinstance(decisive(error), Unfit):
+            self.unfit.hide_errors()
+            return True
+        if self.has_rebuilt_errors and self._guess + 1 < len(GUESSES):
+            self._guess += 1
+            return True
+        return False
