@@ -100,6 +100,8 @@ CREATE TABLE dura_calls (
     may_hide_undo bigint,
     finished_in text COLLATE "C",
     finished_at text COLLATE "C",
+    code text COLLATE "C",
+    role text COLLATE "C",
     PRIMARY KEY (task_id, step_name),
     UNIQUE (rowid)
 );

@@ -92,6 +92,8 @@ class _Step:
     """When the step's latest call began, if the step has `once=True`."""
     worker: str | None = None
     """The id of a worker that may still be executing an abandoned or interrupted call of the step."""
+    provenance: Provenance | None = None
+    """That of the step's last call, if it is known."""
     wait: str | None = None
     """The `WaitKind` of what the step waits for, or None."""
     in_doubt: bool = False
@@ -217,12 +219,12 @@ def _steps(tx: Transaction, task: Task, asking: Asking | None) -> list[_Step]:
         ids,
     ).fetchall()
     steps = {name: _Step(name, name) for name, _ in failed}
-    for name, form, mark, worker in tx.execute(
-        "SELECT step_name, result_form, begun_at, CASE WHEN abandoned > 0 THEN COALESCE(abandoned_by, '?') END "
-        "FROM dura_calls WHERE task_id = ? AND step_name != '' AND tried = 1",
+    for name, form, mark, worker, code, role in tx.execute(
+        "SELECT step_name, result_form, begun_at, CASE WHEN abandoned > 0 THEN COALESCE(abandoned_by, '?') END, "
+        "code, role FROM dura_calls WHERE task_id = ? AND step_name != '' AND tried = 1",
         ids,
     ).fetchall():
-        steps[name] = _Step(name, name, form, mark, worker)
+        steps[name] = _Step(name, name, form, mark, worker, None if code is None else Provenance(code, role))
     outcomes = tx.execute(
         "SELECT rowid, checkpoint_name, was, kind, given_by, updated_at, code, role FROM checkpoints "
         "WHERE task_id = ?",
@@ -234,6 +236,8 @@ def _steps(tx: Transaction, task: Task, asking: Asking | None) -> list[_Step]:
             first_name, first_name, has_function=outcome.kind == OutcomeKind.FAILURE
         )
         step.name, step.outcome, steps[outcome.name] = outcome.name, outcome, step
+        if outcome.code is not None:
+            step.provenance = Provenance(outcome.code, outcome.role)
     # For a step with `was=`, the run's failure reason has the new name, but the failed call has the former
     # name.
     for run_id, reason in tx.execute(
@@ -286,6 +290,7 @@ def _join_doubt(steps: dict[str, _Step], name: str, begun_at: str, *, is_parked:
     step.in_doubt = True
     for other in (steps[key] for key in same):
         step.form, step.worker = step.form or other.form, step.worker or other.worker
+        step.provenance = step.provenance or other.provenance
     is_only = not any(each.begun_at == begun_at and each.wait for each in steps.values() if each is not step)
     if is_parked and is_only and len(same) == 1:
         step.first_name = steps.pop(same[0]).first_name
@@ -453,10 +458,8 @@ def _store(tx: Transaction, ref: TaskRef, step: _Step, text: str, by: Actor) -> 
     """Write a manually set result. A corrected result keeps its position in the order of the outcomes."""
     was = None if step.first_name == step.name else step.first_name
     streams.withdraw(tx, ref.task_id, step.first_name)
-    # With the provenance of the failure that it replaces, the result does not look like the work of other code.
-    failed = step.outcome
-    provenance = None if failed is None or failed.code is None else Provenance(failed.code, failed.role)
-    write(tx, ref.task_id, step.name, Stored(text), ref.run_id, was, provenance=provenance)
+    # With the provenance of the call that it stands for, the result does not look like the work of other code.
+    write(tx, ref.task_id, step.name, Stored(text), ref.run_id, was, provenance=step.provenance)
     tx.execute(
         "UPDATE checkpoints SET state = ?, classes = NULL, given_by = ?, updated_at = ? "
         "WHERE task_id = ? AND checkpoint_name = ?",

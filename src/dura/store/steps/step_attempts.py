@@ -33,7 +33,7 @@ from dura.db.statement import with_fragments
 from dura.db.transaction import Transaction
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.records.constants import NOT_STEPS
-from dura.records.step_outcomes import Attempts, Owed, UndoChanges
+from dura.records.step_outcomes import Attempts, Owed, Provenance, UndoChanges
 from dura.store.claims.fencing import require_held
 from dura.store.steps.checkpoint_rows import has_kind
 from dura.store.steps.checkpoints import Holder
@@ -90,6 +90,14 @@ def postpone(
     if call is not None:
         record_failure(tx, run.task_id, holder.run_id, call)
     return counted._replace(due_at=due_at)
+
+
+def record_provenance(tx: Transaction, task_id: str, step: str, provenance: Provenance) -> None:
+    """Add the provenance of an unfinished step to its row, for a result that an operator may give it."""
+    tx.execute(
+        "UPDATE dura_calls SET code = ?, role = ? WHERE task_id = ? AND step_name = ?",
+        (provenance.code, provenance.role, task_id, step),
+    )
 
 
 def record_last_call(

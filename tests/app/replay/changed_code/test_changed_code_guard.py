@@ -499,9 +499,11 @@ except StepFailed:
 @pytest.mark.parametrize("patched", [False, True])
 def test_a_step_back_to_a_requeued_step_passes_the_handler_that_was_done_by_hand(shop, patched):
     shop.refused.add("charge")
-    shop.down.add("alert")  # It has no outcome yet, which would say that it is a handler.
+    shop.down.add("alert")
     shop.start(ALERTING)
     engine, task_id = shop.app.engine, shop.handle.task_id
+    # Formats before 21 did not record that an unfinished step is a handler.
+    engine.database.write(lambda tx: tx.execute("UPDATE dura_calls SET code = NULL, role = NULL"))
     engine.set_step_result(task_id, "alert", None)
     shop.ends("failed")
     engine.requeue_task(task_id, allow="*")  # The next failure is stored after its handler.
@@ -529,6 +531,33 @@ def test_the_next_attempt_passes_a_handler_whose_result_an_operator_has_given(sh
     else:
         shop.app.engine.set_step_result(shop.handle.task_id, "alert", None)
     assert shop.ends() == ["ship"]
+
+
+@pytest.mark.parametrize("options", [{}, {"once": True}, {"irreversible": True}], ids=str)
+def test_the_next_attempt_passes_a_handler_that_got_its_result_while_it_was_unfinished(shop, options):
+    shop.down.add("alert")
+    shop.start(f"""
+        try:
+            assert len(tries) > 0
+        except AssertionError:
+            {step("alert", **options)}
+            tries.append(1)
+            raise
+        {SHIP}
+    """, tries=[])  # fmt: skip
+    shop.app.engine.set_step_result(shop.handle.task_id, "alert", None)
+    sql = "SELECT role FROM checkpoints WHERE checkpoint_name = 'alert'"
+    assert rows(shop.app.engine.db_path, sql) == [("handler",)]
+    assert shop.ends() == ["ship"]
+
+
+def test_unchanged_code_may_pass_by_a_step_that_got_its_result_while_it_was_retrying(shop):
+    shop.down.add("first")
+    unsent = ["first"]
+    shop.start(f"for row in unsent:\n    await ctx.step(row, do, row)\n{SHIP}", unsent=unsent)
+    shop.app.engine.set_step_result(shop.handle.task_id, "first", None)
+    unsent[:] = ["second"]
+    assert shop.ends() == ["second", "ship"]
 
 
 # The deployed sources use these names.

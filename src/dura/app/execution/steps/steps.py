@@ -150,6 +150,8 @@ class Steps:
         kind = Mark.TRANSACTION if step.is_transaction else Mark.BEGUN
         position = None if self._store.holder.undoing else self._replay.undos.position()
 
+        provenance = self.provenance_of(step) if step.role else None
+
         def operation(tx: Transaction) -> bool:
             task_id = self._store.held(tx)
             if not self._store.holder.undoing:
@@ -157,6 +159,8 @@ class Steps:
                 if self._claim.task.linked and cancel.cancel_if_finishing(tx, task_id):
                     return False
             irreversible_steps.mark(tx, task_id, step.first_name, kind, form, position, is_once=step.is_once)
+            if provenance is not None:
+                step_attempts.record_provenance(tx, task_id, step.first_name, provenance)
             return True
 
         if not self._store.write_own(operation):
@@ -175,9 +179,15 @@ class Steps:
         doubt.
         """
         holder, form = self._store.holder, step.result_form()
-        may_call = self._store.write(
-            partial(once_steps.begin, holder=holder, step=step.name, names=step.names, result_form=form)
-        )
+        provenance = self.provenance_of(step) if step.role else None  # An ordinary step spares the statement.
+
+        def operation(tx: Transaction) -> bool:
+            may_call = once_steps.begin(tx, holder, step.name, step.names, form)
+            if provenance is not None:
+                step_attempts.record_provenance(tx, self._store.task_id, step.first_name, provenance)
+            return may_call
+
+        may_call = self._store.write(operation)
         self.note_doubt(step.name)
         self._replay.undos.note_once(step.name)
         if may_call:
@@ -423,20 +433,22 @@ class Steps:
             call: The failed call to store, if there is one.
             in_doubt: Whether the step must not be called again without asking an operator.
         """
-        database, name, allowed, form = self._store.database, BETWEEN_STEPS, None, None
+        store, database = self._store, self._store.database
+        name, allowed, form, provenance = BETWEEN_STEPS, None, None, None
         if step is not None:
-            name, form = step.first_name, step.result_form()
+            name, form, provenance = step.first_name, step.result_form(), self.provenance_of(step)
             allowed = None if step.is_once else step.attempts
 
         def operation(tx: Transaction) -> Attempts:
             if step is not None and step.is_once and not in_doubt:
-                once_steps.clear(tx, self._store.held(tx), step.names)
-            return step_attempts.postpone(
-                tx, self._store.holder, name, counted, delay, reason, allowed, call, form
-            )
+                once_steps.clear(tx, store.held(tx), step.names)
+            attempts = step_attempts.postpone(tx, store.holder, name, counted, delay, reason, allowed, call, form)
+            if provenance is not None:
+                step_attempts.record_provenance(tx, store.task_id, name, provenance)
+            return attempts
 
         self._claim.handler.note_move(database.stopwatch())
-        stored = self._store.retry_during_outage(name, partial(database.write, operation))
+        stored = store.retry_during_outage(name, partial(database.write, operation))
         self._replay.record_attempts(name, stored)
         return stored.due_at or database.now()
 
@@ -459,10 +471,13 @@ class Steps:
         name, database = step.first_name, self._store.database
         call, form = self.failed_call(step.name, name, refusal), step.result_form()
         before, reason = self._replay.history.attempts_of(name), printable(in_one_line(refusal))
+        provenance = self.provenance_of(step)
 
         def operation(tx: Transaction) -> None:
             step_attempts.postpone(tx, self._store.holder, name, before, 0, reason, None, call, form)
             once_steps.record_lost_result(tx, self._store.task_id, name, call.began_at, is_once=step.is_once)
+            if provenance is not None:
+                step_attempts.record_provenance(tx, self._store.task_id, name, provenance)
             # The rejected result may be one that an operator entered, so discard the question that they answered.
             once_steps.withdraw_question(tx, self._store.task_id, step.name)
 

@@ -49,3 +49,7 @@ ALTER TABLE checkpoints DROP COLUMN awaited;
 -- A schedule stores its default. Its own "missed" comes before any in its task's parameters.
 UPDATE dura_schedules SET value = regexp_replace(value, '"missed": ?null', '"missed": "once"')
 WHERE substring(value FROM '"missed": ?(null|")') = 'null';
+
+-- A result that an operator gives to an unfinished step gets the provenance of that step's last call.
+ALTER TABLE dura_calls ADD COLUMN code text COLLATE "C";
+ALTER TABLE dura_calls ADD COLUMN role text COLLATE "C";

@@ -55,3 +55,7 @@ PRAGMA writable_schema = OFF;
 -- A schedule stores its default.
 UPDATE dura_schedules SET value = json_replace(value, '$.missed', 'once')
 WHERE CASE WHEN json_valid(value) THEN json_type(value, '$.missed') = 'null' END;
+
+-- A result that an operator gives to an unfinished step gets the provenance of that step's last call.
+ALTER TABLE dura_calls ADD COLUMN code TEXT;
+ALTER TABLE dura_calls ADD COLUMN role TEXT;

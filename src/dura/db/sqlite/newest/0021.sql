@@ -135,7 +135,7 @@ CREATE TABLE "dura_calls" (                      -- a step whose function has fa
     reason       TEXT,                            -- why it waits until then, in one line
     abandoned    INTEGER NOT NULL DEFAULT 0,      -- calls that have overrun their time and not returned since
     abandoned_at TEXT,                            -- when the last of them did
-    abandoned_by TEXT, allowed INTEGER, begun_at TEXT, result_form TEXT, abandoned_until TEXT, undo_kind TEXT, undo_position INTEGER, effect TEXT, effect_of TEXT, doubt TEXT, tried INTEGER NOT NULL DEFAULT 1, sleep_since TEXT, sleep_until TEXT, is_asleep INTEGER, last_finished TEXT, open_calls TEXT, hung INTEGER, may_hide_undo INTEGER, finished_in TEXT, finished_at TEXT,                            -- the worker whose process executes it
+    abandoned_by TEXT, allowed INTEGER, begun_at TEXT, result_form TEXT, abandoned_until TEXT, undo_kind TEXT, undo_position INTEGER, effect TEXT, effect_of TEXT, doubt TEXT, tried INTEGER NOT NULL DEFAULT 1, sleep_since TEXT, sleep_until TEXT, is_asleep INTEGER, last_finished TEXT, open_calls TEXT, hung INTEGER, may_hide_undo INTEGER, finished_in TEXT, finished_at TEXT, code TEXT, role TEXT,                            -- the worker whose process executes it
 
     PRIMARY KEY (task_id, step_name)
 ) STRICT;
