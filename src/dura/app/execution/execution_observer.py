@@ -13,7 +13,7 @@ from dura.store.waits.waits import Look, Wait
 
 
 class DryStore(Protocol):
-    """Makes up the answers of the store in a dry run, in which `Execution.change` writes nothing."""
+    """Makes up the answers of the store in a dry run, in which `StoreAccess.change` writes nothing."""
 
     def history(self) -> History:
         """Return what the task's earlier runs have stored."""

@@ -319,7 +319,7 @@ STOPS = {
 @both_kinds
 @pytest.mark.parametrize("stop", STOPS)
 @pytest.mark.parametrize("is_grandchild", [False, True])
-def test_a_child_that_finishes_its_work_stops_at_a_wait(shop, sandbox, kind, stop, is_grandchild):
+def test_a_child_that_finishes_its_work_stops_at_a_wait(shop, sandbox, caplog, kind, stop, is_grandchild):
     @task_of(shop.app, kind, queue="slow")
     async def parcel(ctx: AsyncContext) -> None:
         await ctx.step("pack", shop.ledger.append, "pack")
@@ -334,6 +334,7 @@ def test_a_child_that_finishes_its_work_stops_at_a_wait(shop, sandbox, kind, sto
     shop.app.engine.resume_queue("slow")
     sandbox.advance("1m")
     assert shop.ledger == ["pack", "unpack", "refund"]
+    assert not [each.message for each in caplog.records if "parcel: " in each.message and each.levelno >= 30]
     shop.recover_late()
     assert shop.ledger == ["pack", "unpack", "refund"]
 

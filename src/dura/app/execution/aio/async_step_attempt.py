@@ -139,8 +139,6 @@ class AsyncAttempt(Attempt):
             result = await work
         finally:
             del work  # Break a reference cycle. See `Failures.let_go`.
-        if result is None or isinstance(result, Stored):
-            return result
         current_attempt.set(self)
         if self.hooks is not None:
             # The step's hooks are still open, and may have set context variables on the function's thread.

@@ -565,7 +565,7 @@ def _is_receive(call: OpenCall) -> bool:
 
 
 def save_outcome_async(run: Execution, call: Call, entry: Entry) -> Awaitable[Stored]:
-    """Store a step's outcome as `save_outcome` does, but without blocking the event loop."""
+    """Store a step's outcome as `Steps.save` does, but without blocking the event loop."""
     return keep_with_others(run, call, *entry, partial(run.steps.save_alone, entry)) or call(
         run.steps.save, *entry
     )

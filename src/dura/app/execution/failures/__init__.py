@@ -1,4 +1,4 @@
 """What follows when an execution stops early: cancellations, timeouts, the stored failure, and undo steps.
 
-Begin at `to_settlement`.
+Begin at `failures`.
 """

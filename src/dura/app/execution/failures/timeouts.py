@@ -50,7 +50,7 @@ class TaskTimeout:
         """Fail the attempt if the `with` block overruns the timeout.
 
         The thread cannot be interrupted, so the store records that it is still executing the block. The next
-        attempt waits until it has left (see `Admission`).
+        attempt waits until it has left (see `Preconditions`).
         """
         run, thread, lock, is_recorded = self._run, get_ident(), Lock(), Event()
         has_returned = has_overrun = False

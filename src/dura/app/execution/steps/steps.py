@@ -442,7 +442,9 @@ class Steps:
         def operation(tx: Transaction) -> Attempts:
             if step is not None and step.is_once and not in_doubt:
                 once_steps.clear(tx, store.held(tx), step.names)
-            attempts = step_attempts.postpone(tx, store.holder, name, counted, delay, reason, allowed, call, form)
+            attempts = step_attempts.postpone(
+                tx, store.holder, name, counted, delay, reason, allowed, call, form
+            )
             if provenance is not None:
                 step_attempts.record_provenance(tx, store.task_id, name, provenance)
             return attempts
