@@ -51,7 +51,7 @@ async def in_timeout(never: asyncio.Future[None]) -> None:
 )
 def test_timers_keep_the_names_under_which_stores_have_them(wait: Callable[..., Any], kind: str) -> None:
     async def main() -> list[str]:
-        activity = Activity(lambda: None, lambda _: None)
+        activity = Activity(lambda: None, lambda _: None, float)
         activity.called("charge")
         task = observed(activity, wait(activity.loop.create_future()))
         await asyncio.sleep(0)
@@ -65,7 +65,7 @@ def test_timers_keep_the_names_under_which_stores_have_them(wait: Callable[..., 
 
 def test_a_timer_that_resolves_a_future_is_asyncio_s_own() -> None:
     async def main() -> list[str]:
-        activity = Activity(lambda: None, lambda _: None)
+        activity = Activity(lambda: None, lambda _: None, float)
         activity.called("charge")
         activity.timer(
             activity.loop.time() + 3600, activity.loop.create_future().set_result, (1,), copy_context()
@@ -77,7 +77,7 @@ def test_a_timer_that_resolves_a_future_is_asyncio_s_own() -> None:
 
 def test_tasks_begin_and_resume_through_call_soon() -> None:
     async def main() -> list[bool]:
-        activity = Activity(lambda: None, lambda _: None)
+        activity = Activity(lambda: None, lambda _: None, float)
         future = activity.loop.create_future()
 
         async def function() -> None:

@@ -127,7 +127,7 @@ def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, cap
     assert (reason["cause"] and reason["cause"]["message"]) == (None if is_cancelled else "no box")
     assert "no card; step 'release'" in reason["message"]
     assert f"no stock. The task {'was cancelled' if is_cancelled else 'had failed'}," in reason["message"]
-    assert reason["message"].endswith("Requeue it to try that again.")
+    assert reason["message"].endswith("Requeue the task to retry its undo steps.")
     assert (
         last_failure(caplog).getMessage()
         == f"{order.name}: task {handle.task_id} failed permanently: {reason['message']}"
@@ -186,7 +186,11 @@ def test_the_log_says_when_the_next_attempt_comes(app, sandbox, caplog, delay, s
 
     handle = order.spawn()
     sandbox.drain()
-    then = f"the next one is in {shown} s" if shown else "there is no next one, because the task is cancelled"
+    then = (
+        f"the next attempt is in {shown} s"
+        if shown
+        else "there is no further attempt, because the task is cancelled"
+    )
     assert f"order: task {handle.task_id} failed, attempt 1 of 3; {then}: OSError: down" in caplog.messages
 
 

@@ -79,7 +79,7 @@ def test_a_next_attempt_is_announced_only_if_it_comes(app, sandbox, caplog, erro
     with caplog.at_level(logging.INFO):
         sandbox.advance(60)
     assert handle.status() == ("cancelled" if cancels else "completed")
-    assert bool(re.search("(next one is|tried again) in", caplog.text)) is not cancels
+    assert bool(re.search("(next attempt is|tried again) in", caplog.text)) is not cancels
     assert ("cancelled" in " ".join(caplog.messages)) is cancels
 
 
@@ -101,7 +101,7 @@ def test_an_undo_step_of_a_cancelled_task_announces_its_next_attempt(app, sandbo
     handle.cancel()
     sandbox.advance(60)
     assert (handle.status(), len(calls)) == ("cancelled", 2)
-    assert "attempt 1 of 5; the next one is in 1 s" in caplog.text
+    assert "attempt 1 of 5; the next attempt is in 1 s" in caplog.text
 
 
 def test_an_async_step_that_is_interrupted_by_a_cancellation_is_no_warning(path, caplog):

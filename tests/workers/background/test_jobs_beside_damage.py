@@ -1,12 +1,12 @@
 """One value that cannot be read or stored does not keep a periodic job from the other tasks."""
 
 import logging
-from types import SimpleNamespace
 
 import pytest
 
 from dura import Dura, DurableEngine, Rate
 from dura.app.periodic_jobs import Pacer
+from dura.store.claims.claim import claim_of
 from dura.workers.background import progress_and_log_buffer
 from dura.workers.leases import Leases
 from support.processes.waiting import wait_until
@@ -22,7 +22,7 @@ def sql(engine: DurableEngine, statement: str, *values: object) -> list:
 )
 def test_a_line_that_is_not_text_loses_no_log(engine: DurableEngine, text: str, stored: str) -> None:
     for message in (text, "plain"):
-        claim = SimpleNamespace(database=engine.database, task=started(engine))
+        claim = claim_of(engine.database, started(engine))
         progress_and_log_buffer.note_line(claim, logging.makeLogRecord({"msg": message}))
         progress_and_log_buffer.report(engine, claim, 1, 2, message)
     progress_and_log_buffer.write_journals(engine)

@@ -173,7 +173,7 @@ class Children[R]:
             return new
         if new[0].idempotency_key is not None:
             raise InvalidValue(
-                f"step {step!r} spawns many tasks, but an idempotency key identifies a single task. Remove "
+                f"step {step!r} spawns many tasks, but a task key identifies a single task. Remove "
                 "options(key=...)"
             )
         if new[0].debounce_key is not None:

@@ -1,4 +1,4 @@
-"""Defines notices: tasks that dura spawns when another task fails permanently or asks a question."""
+"""Defines notifications: tasks that dura spawns when another task fails permanently or asks a question."""
 
 import json
 from dataclasses import asdict, dataclass
@@ -56,8 +56,8 @@ def rule_for(app: Application, kind: NoticeKind, task: Task[..., [Notice], Any])
         raise InvalidValue(unfit)
     if new.idempotency_key or new.debounce_key or new.delay_seconds or new.not_before or new.meta:
         raise InvalidValue(
-            f"on_{kind} spawns {task.name} immediately for each notice, so that task cannot have a key, a "
-            "delay, meta or debouncing. If you need these options, spawn a second task from it."
+            f"on_{kind} spawns {task.name} immediately for each notification, so that task cannot have a "
+            "key, a delay, meta or debouncing. If you need these options, spawn a second task from it."
         )
     if new.deadline_seconds != timeout_of(definition.deadline):
         raise InvalidValue(

@@ -73,7 +73,10 @@ def begin_call(
         raise
     if name in run.replay.history.step_spawns:
         raise run.lifecycle.leave_to_others(
-            Unfit(f"{what} {name!r} has the name of a task that earlier code has spawned. Rename the {what}.")
+            Unfit(
+                f"{what} {name!r} has the same name as a child task that an earlier version of the code "
+                f"spawned. Rename the {what}."
+            )
         )
     # The function holds a stored value that failed validation, so it must not begin a new step (whose
     # `arguments` are a `StepCall`) or a new map (a list).

@@ -79,9 +79,9 @@ class Call:
     def mismatch(self) -> Unfit:
         """Return the error for a call that may be an earlier one with other arguments."""
         return Unfit(
-            f"{self.series!r} has another message than in an earlier run, so nothing is sent. If it is another "
-            "message, give it a key: `handle.send(..., key=...)`. If it is the same one, send it with "
-            "`task.options(by_position=True).handle(task_id).send(...)`."
+            f"{self.series!r} sends a different message than in an earlier run, so nothing is sent. If this "
+            "is an additional message, give it a key: `handle.send(..., key=...)`. If it is the same one, "
+            "send it with `task.options(by_position=True).handle(task_id).send(...)`."
         )
 
 

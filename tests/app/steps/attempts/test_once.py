@@ -175,7 +175,9 @@ def test_the_answer_fail_raises_the_same_in_every_replay(sandbox, app, kind, cha
     sandbox.drain()
     app.answer(handle, "fail", by="ada")
     sandbox.advance(minutes=2)
-    assert seen == [("GiveUp", "ada chose to let it fail, after this: OSError: reset", GiveUp)] * 2
+    assert (
+        seen == [("GiveUp", "ada answered `fail` for this step. Its error was: OSError: reset", GiveUp)] * 2
+    )
     assert (handle.status(), done) == ("completed", ["charge"])
 
 

@@ -193,7 +193,9 @@ def test_the_reason_names_the_step_and_the_undo_step_that_waits(app, sandbox, do
 
     handle = cancelled_after(app, sandbox, kind, version)
     note = caplog.messages[-1].partition(" s: ")[2]
-    assert note.startswith("the undo step 'refund' waits, because of step 'charge': the stored result must")
+    assert note.startswith(
+        "the undo step 'refund' cannot run yet, because of step 'charge': the stored result must"
+    )
     with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
         reason = monitor.snapshot(Want(task_id=handle.task_id)).task.why[-1]
     assert advice(reason) == "start a worker with compatible code"

@@ -41,7 +41,7 @@ def proxy(server, path, engine):
 @pytest.fixture
 def app(proxy, clock, monkeypatch):
     # What these modules remember expires by the monotonic clock, and then costs another round trip.
-    for module in ("app.execution.store_access", "store.claims.claim"):
+    for module in ("app.execution.store_access", "store.claims.claim", "store.claims.engine_calls"):
         monkeypatch.setattr(f"dura.{module}.monotonic", lambda: 0.0)
     monkeypatch.setattr("dura.db.postgres.listen_and_liveness.NOTIFY_SECONDS", 3600.0)
     with closing(DurableEngine(proxy.address, clock=clock)) as remote:

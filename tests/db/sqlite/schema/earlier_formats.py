@@ -110,6 +110,8 @@ def take_back(path: Path, version: int) -> None:
     """Take away what later versions have added."""
     with plain(path) as store:
         if version < 21:
+            for column in ("code", "role"):
+                store.execute(f"ALTER TABLE dura_calls DROP COLUMN {column}")
             store.execute("ALTER TABLE checkpoints ADD COLUMN awaited INTEGER")
             for column in ("blocking_claim", "resuming"):
                 store.execute(f"ALTER TABLE waits ADD COLUMN {column} INTEGER")

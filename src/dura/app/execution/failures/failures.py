@@ -289,8 +289,8 @@ class Failures:
     def next_attempt(self, delay: float) -> str:
         """Return the part of a log line that says when the next attempt follows, or that none does."""
         if self._lifecycle.is_cancelled():
-            return "there is no next one, because the task is cancelled"
-        return f"the next one is in {round(delay, 3) if 0 < delay < 1 else round(delay)} s"
+            return "there is no further attempt, because the task is cancelled"
+        return f"the next attempt is in {round(delay, 3) if 0 < delay < 1 else round(delay)} s"
 
     def is_outage(self, error: BaseException) -> bool:
         """Whether an error means that the store is unavailable, so that the task is retried without using an attempt.

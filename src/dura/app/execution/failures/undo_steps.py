@@ -180,8 +180,8 @@ class Undoing:
         advice = ""
         if self._unplaced is not None:
             advice = (
-                f" The irreversible {self._unplaced!r} has finished. If that makes the later undo steps wrong, cancel "
-                "the task with --no-undo."
+                f" The irreversible step {self._unplaced!r} has finished. If the undo steps after it must "
+                "not run, use `dura cancel --no-undo`."
             )
         error = self._unreached(missed or repr(self._unplaced), advice, advice)
         attempts = run.definition.app.attempts
@@ -200,7 +200,8 @@ class Undoing:
         needs = self._skipping.needs
         facts = {"needs": needs} if needs in self._skipping.inserted else {}
         message = (
-            f"the task was replayed to run its undo steps, but its function ended before it reached {missed}."
+            "dura replayed the task to find its undo steps, but the function ended before it reached "
+            f"{missed}."
         )
         message += advice_if_new if facts else advice
         if self._error is not None and (self._has_slipped() or not self._has_ended_as_before()):
@@ -235,7 +236,11 @@ class Undoing:
         left_out = encode(list(waived), "the undo steps") if waived else None
         self._run.store.report_discrepancy(NewDiscrepancy(DiscrepancyKind.IRREVERSIBLE, last, left_out))
         if waived and (reason := self._ending.reason):
-            cause = f"{last!r} is irreversible" if last else "A copy keeps its original's work"
+            cause = (
+                f"{last!r} is irreversible"
+                if last
+                else "This task is a rerun that keeps the original task's work"
+            )
             advice = f"{cause}, so the task did not run these undo steps: {', '.join(map(repr, waived))}."
             self._ending = self._ending._replace(reason=reason | {failure_reasons.ADVICE: advice})
 
@@ -246,7 +251,10 @@ class Undoing:
         """
         run, needs = self._run, self._skipping.needs
         facts = {"needs": needs} if needs in self._skipping.inserted else {}
-        runs_it = f"Requeue it to run {needs!r}, which is new to this task, and then the undo steps."
+        runs_it = (
+            f"The undo steps need the result of the new step {needs!r}. Requeue the task to run that step, "
+            "and then the undo steps."
+        )
         cancelled = self._ending.is_cancelled
         reason = None if cancelled else json.dumps(self._ending.reason)
         missed = self._missed()
@@ -259,15 +267,14 @@ class Undoing:
         if self._unfit.first is not None and (missed or self._held or self._may_hide_steps()):
             run.lifecycle.leave_to_others(self._holdup(self._unfit.used or self._unfit.first))
         elif missed is not None:
-            left = " Undo steps that it registers with `on_failure` from that point on did not run."
+            left = " The `on_failure` steps after that point did not run."
             remedy = "Correct the function so that it reaches that point, and requeue the task."
             error = self._unreached(missed, f"{left} {remedy}", f"{left} {runs_it}")
             function_failed(run, error, run.definition.app.attempts)
         elif self._failed:
             message = (
-                f"{'; '.join(map(str, self._failed))}. The task "
-                f"{'was cancelled' if cancelled else 'had failed'}, and this should have "
-                f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
+                f"the undo {'; '.join(map(str, self._failed))}. "
+                f"{runs_it if facts else 'Requeue the task to retry its undo steps.'}"
             )
             if self._was_diverted():
                 # The failed undo step may never succeed, so this report cannot wait for it.
@@ -329,8 +336,10 @@ class Undoing:
         `stopped_by` is the error that kept the function from registering its remaining undo steps.
         """
         waiting = self._held or dict.fromkeys(reversed(self._run.replay.undos.unregistered()), stopped_by)
-        causes = [f"the undo step {step!r} waits, because of {error}" for step, error in waiting.items()]
-        return UndoHeldUp(causes[0] if causes else f"the undo steps wait, because of {stopped_by}")
+        causes = [
+            f"the undo step {step!r} cannot run yet, because of {error}" for step, error in waiting.items()
+        ]
+        return UndoHeldUp(causes[0] if causes else f"the undo steps cannot run yet, because of {stopped_by}")
 
     def _may_hide_steps(self) -> bool:
         """Whether an unreadable stored value stopped the replay, and the undo steps after it are unknown."""

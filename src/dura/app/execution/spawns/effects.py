@@ -114,7 +114,7 @@ class Effects:
         if new.task_id not in self._messages:
             self._messages.setdefault(new.task_id, self._store.database.read(partial(sent_by_same, new=new)))
         if (new.topic, new.value, new.classes) in self._messages[new.task_id]:
-            self._warn(f"sends task {new.task_id} a message again that it has sent before this attempt")
+            self._warn(f"sends task {new.task_id} the same message as in an earlier attempt")
 
     def first_with_key(self, spawn: Spawn) -> Spawn:
         """Return the first call of this attempt that had the key of `spawn`, or else `spawn`."""

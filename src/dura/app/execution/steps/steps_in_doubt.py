@@ -31,7 +31,7 @@ logger = logger_of("dura.app")
 _DONE: Final = "done"
 """The operator's answer that means "the call had its effect", for a step that returns nothing."""
 
-_INTERRUPTED: Final = "the call was interrupted, or its worker has lost the task."
+_INTERRUPTED: Final = "the call was interrupted, or its worker lost the task."
 
 
 def may_be_in_doubt(run: Execution, step: StepCall) -> bool:
@@ -68,8 +68,8 @@ def resolve_doubt(run: Execution, step: StepCall) -> Stored | Wait | None:
         return None
     if (asked := doubt.asked) is None:
         logger.warning(
-            "%s: it is unknown whether step %r of task %s took effect, so the task waits for your "
-            "decision (`dura answer`): %s",
+            "%s: it is unknown whether step %r of task %s took effect, so the task waits for your answer "
+            "(`dura answer`): %s",
             *(run.claim.task.name, step.name, run.task_id, doubt.error or _INTERRUPTED),
         )
         return waiting(_question(step, doubt))
@@ -85,7 +85,7 @@ def resolve_doubt(run: Execution, step: StepCall) -> Stored | Wait | None:
         # Whether the call had its effect is still unknown, so the doubt is kept in case the task is
         # requeued.
         run.steps.keep_doubt(step.name)
-        error = GiveUp(f"{by} chose to let it fail, after this: {doubt.error or _INTERRUPTED}")
+        error = GiveUp(f"{by} answered `fail` for this step. Its error was: {doubt.error or _INTERRUPTED}")
         calls = max(run.replay.history.attempts_of(step.first_name).failures, 1)
         return outcome_of_failure(error, calls, undoes=run.replay.ending is not None, on_purpose=True)
     try:
@@ -133,6 +133,6 @@ def _question(step: StepCall, doubt: Doubt, refusal: str = "") -> str:
         form = {"anyOf": [{"enum": [AGAIN, FAIL]}, {"$ref": "#/$defs/given"}], "$defs": {"given": given}}
         fields = "an object with " if result.get("properties") else ""
         lines.append(f'If it did, answer {{"result": X}}, where X is {fields}{describe(result)}.')
-    lines.append(f'"{AGAIN}" calls it again, and "{FAIL}" lets it fail.')
+    lines.append(f'If it did not, answer "{AGAIN}" to call the step again, or "{FAIL}" to let it fail.')
     asked = {"question": "\n".join(lines), "details": details, "form": form, "to": None}
     return about_call(asked, doubt.begun_at)
