@@ -1,4 +1,4 @@
-"""An ordinary task with a long history stays at a wait instead of being replayed, unless its worker is needed."""
+"""An ordinary task stays at a wait instead of being replayed, unless its worker is needed."""
 
 import sys
 import threading
@@ -19,7 +19,6 @@ from support.stores.clocks import ManualClock
 from support.stores.pools import hurry
 from support.stores.stores import Address, rows
 
-LONG = 5
 TURNS = 10
 
 
@@ -27,7 +26,6 @@ TURNS = 10
 def endless_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """No stay ends because the machine is slow, so a run that leaves has another reason."""
     hurry(monkeypatch)
-    monkeypatch.setattr("dura.app.execution.waits.waits._LONG_HISTORY", LONG)
     for name in ("_PARKING_SECONDS", "_MAX_STAY_SECONDS", "_LEASE_PART"):
         monkeypatch.setattr(worker, name, 600.0)
 
@@ -48,16 +46,10 @@ def pool(app: Dura, count: int, **options: Any) -> Iterator[WorkSignal]:
         yield signals[0]
 
 
-def begin(ctx: Context, starts: list[object], steps: int = LONG) -> None:
-    starts.append("start")
-    for number in range(steps):
-        ctx.step(f"step {number}", int)
-
-
-def listener(app: Dura, starts: list[object], steps: int = LONG, **options: Any) -> Any:
+def listener(app: Dura, starts: list[object], **options: Any) -> Any:
     @app.task(**options)
     def listen(ctx: Context) -> int:
-        begin(ctx, starts, steps)
+        starts.append("start")
         return ctx.receive("number", int)
 
     return listen
@@ -78,7 +70,7 @@ def test_a_parent_that_waits_for_children_in_turn_starts_once(
 
     @shop.task
     def pages(ctx: Context) -> int:
-        begin(ctx, done)
+        done.append("start")
         if how == "result":
             return sum(page.spawn(number).result() for number in range(TURNS))
         if how == "gather":
@@ -95,7 +87,7 @@ def test_messages_that_come_one_by_one_cost_no_replay_even_with_one_worker(
 ) -> None:
     @shop.task
     def chat(ctx: Context) -> list[int]:
-        begin(ctx, done)
+        done.append("start")
         return [ctx.receive(f"turn {number}", int) for number in range(TURNS)]
 
     other = Dura(path)  # Like another process, it shares no signal with the pool.
@@ -116,7 +108,7 @@ def test_a_stay_ends_with_an_event_a_timeout_or_a_short_sleep(
 ) -> None:
     @shop.task
     def order(ctx: Context) -> list[object]:
-        begin(ctx, done)
+        done.append("start")
         got = [ctx.wait_for_event("paid"), ctx.receive("note", str, timeout=5, default="none")]
         ctx.sleep("nap", 1)
         return got
@@ -162,17 +154,6 @@ def test_the_commit_that_ends_a_wait_notifies_those_that_stay(
         shop.engine.database.work_signals.remove(signal)
 
 
-def test_a_short_history_is_parked_without_asking_the_pool(
-    shop: Dura, done: list[object], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(worker.Worker, "seconds_to_wait_in_place", lambda _: done.append("asked"))
-    listen = listener(shop, done, LONG - 1)
-    with pool(shop, 2):
-        handle = listen.spawn()
-        wait_until(lambda: handle.status() == "sleeping")
-    assert done == ["start"]
-
-
 @pytest.mark.parametrize(
     "wait",
     [lambda ctx: ctx.sleep("night", 8 * 3600), lambda ctx: ctx.ask("ok", "Ship?")],
@@ -183,7 +164,7 @@ def test_a_long_sleep_and_a_question_are_parked(
 ) -> None:
     @shop.task
     def slow(ctx: Context) -> None:
-        begin(ctx, done)
+        done.append("start")
         wait(ctx)
 
     with pool(shop, 2):
@@ -214,7 +195,7 @@ def test_parents_in_all_workers_make_room_for_their_children(
 
     @shop.task
     def pages(ctx: Context) -> int:
-        begin(ctx, done)
+        done.append("start")
         return sum(page.spawn(number).result() for number in range(4))
 
     with pool(shop, count):
@@ -263,7 +244,6 @@ def test_a_task_that_ends_while_it_stays_is_undone(
     @shop.task(deadline=20)
     def order(ctx: Context) -> None:
         ctx.on_failure("refund", done.append, "refund")
-        begin(ctx, [])
         ctx.receive("number", int)
 
     with pool(shop, 1):
@@ -284,7 +264,7 @@ def test_each_stay_is_a_sign_of_life(
 ) -> None:
     @shop.task
     def chat(ctx: Context) -> None:
-        begin(ctx, done)
+        done.append("start")
         for number in range(3):
             ctx.receive(f"turn {number}", int)
 

@@ -33,12 +33,6 @@ from dura.store.undo import cancel
 from dura.store.waits import messages, waits
 from dura.store.waits.waits import Look, Wait, has_happened, may_stay
 
-_LONG_HISTORY: Final = 50
-"""The number of stored outcomes at which a task's history counts as long.
-
-A run with a long history keeps its worker during a short wait, since a replay would cost more.
-"""
-
 _DEADLINE_MARGIN: Final = 1.0
 """A run that keeps its worker during a wait gives it up this many seconds before the task's deadline.
 
@@ -178,16 +172,14 @@ class Waits:
     def _stay_or_park(self, wanted: Sequence[Wait]) -> Look:
         """Return the outcomes of all these waits, or park (suspend) the run.
 
-        A parked task is replayed from the start, so parking at every wait takes quadratic time. A run with a
-        long history therefore first "stays": it waits briefly on its worker, unless the pool needs that
-        worker.
+        A parked task is replayed from the start, so parking at every wait takes quadratic time. So a run first
+        "stays": it waits briefly on its worker, unless the pool needs that worker.
 
         A stay costs two writes. The first begins the waits, and the second stores their outcomes or parks the
         run.
         """
-        pool, replay, seconds = self._claim.pool, self._replay, 0.0
-        is_long = len(replay.history.outcomes) + len(replay.finished) >= _LONG_HISTORY
-        if pool is not None and is_long:
+        pool, seconds = self._claim.pool, 0.0
+        if pool is not None:
             with suppress(StoreError):  # The write below gets the same error, and handles it.
                 seconds = pool.seconds_to_wait_in_place()
         if pool is None or not seconds or not all(_may_end_within(each, seconds) for each in wanted):
