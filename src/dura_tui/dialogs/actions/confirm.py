@@ -461,12 +461,14 @@ class ActionDialog(Dialog[bool]):
 
     def _uncover_fields(self, _: object) -> None:
         """If the dialog lacks rows, take its blank lines, then those of a text that scrolls, then of a list."""
-        lacking = self.box.max_scroll_y
-        layout = lacking, [part.outer_size for part in self.box.children]
+        lacking, limit = self.box.max_scroll_y, self.box.styles.max_height
+        layout = lacking, [part.outer_size for part in (self.box, *self.box.children)]
         if lacking and layout != self._crowded_layout:  # Textual may report one layout several times.
             self._crowded_layout = layout
             parts = (*reversed(self.query(VerticalScroll)), *self.query(OptionList))
-            if not self.box.has_class("-tight"):
+            if limit is not None and self.box.outer_size.height < int(limit.resolve(self.size, self.size)):
+                self.box.refresh(layout=True)  # Textual has kept the box's height from before a part grew.
+            elif not self.box.has_class("-tight"):
                 self.box.add_class("-tight")
             elif part := next((part for part in parts if part.size.height > _MIN_SCROLLING_ROWS), None):
                 part.styles.max_height = max(part.size.height - lacking, _MIN_SCROLLING_ROWS)
