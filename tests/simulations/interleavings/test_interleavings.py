@@ -195,11 +195,11 @@ class Play:
         claim._claims.clear()
         claim._claims.update(self.claims)
         for held in self.held:
-            held.returned.clear()
-            held.ended, held.end_reason = False, None
+            held.engine_calls.returned.clear()
+            held.ended = None
             held.stored.clear()
             held.renew_at = ""
-            held.forget_steps()
+            held.engine_calls.forget_steps()
         chance = Random(f"{seed} calls")
         scripts = self.group.scripts(stage, self.facts, chance)
         chance.shuffle(scripts)

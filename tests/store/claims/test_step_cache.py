@@ -12,6 +12,7 @@ import pytest
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, process_task
 from dura.db.transaction import claims_version
 from dura.store.claims import claim as claims
+from dura.store.claims import engine_calls
 from support.stores.claims import claim, holding, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain, rows, trace
@@ -23,7 +24,8 @@ pytestmark = pytest.mark.core
 def seconds(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """The monotonic clock of claims, which stands still unless the test moves it."""
     now = [0.0]
-    monkeypatch.setattr(claims, "monotonic", lambda: now[0])
+    for module in (claims, engine_calls):
+        monkeypatch.setattr(module, "monotonic", lambda: now[0])
     return now
 
 
@@ -283,19 +285,19 @@ def test_nothing_is_taken_for_granted_once_the_handler_has_ended(
     task = started(engine)
     with holding(engine, task) as current:
         step(engine, task, "a")
-        assert current.knows_unused("b", claims_version.value)
-    assert not current.knows_unused("b", claims_version.value)
+        assert current.engine_calls.knows_unused("b", claims_version.value)
+    assert not current.engine_calls.knows_unused("b", claims_version.value)
 
 
 def test_a_look_that_began_before_a_result_was_kept_shows_nothing(engine: DurableEngine) -> None:
     """Another thread of the handler keeps a step while the look is on its way."""
     task = started(engine)
     with holding(engine, task) as current:
-        before = current.last_kept
+        before = current.engine_calls.last_kept
         step(engine, task, "a")
-        current.forget_steps()
-        current.cache_steps([], version=claims_version.value, last_kept=before)
-        assert not current.knows_unused("a", claims_version.value)
+        current.engine_calls.forget_steps()
+        current.engine_calls.cache_steps([], version=claims_version.value, last_kept=before)
+        assert not current.engine_calls.knows_unused("a", claims_version.value)
 
 
 def test_a_step_that_is_called_again_at_once_does_not_run_again(

@@ -42,7 +42,7 @@ def holding(engine, task):
     try:
         yield held
     finally:
-        held.forget_steps()
-        held.returned.clear()
+        held.engine_calls.forget_steps()
+        held.engine_calls.returned.clear()
         _recent.append(held)
         current.reset(before)

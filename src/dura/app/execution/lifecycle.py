@@ -188,7 +188,8 @@ class Lifecycle:
 
         Args:
             until: The time at which to resume, or None for as soon as possible.
-            failed: The failure to record for the run. Without it, the run is recorded as interrupted.
+            failed: The failure of a step that is to be retried. It is recorded for this run, and a new run follows.
+                Without it, the same run is claimed again.
         """
         delay = None if until is None else seconds_between(self._claim.database.now(), until)
         if failed is not None:

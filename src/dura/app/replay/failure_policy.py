@@ -61,6 +61,7 @@ class Next(IntEnum):
     DEFER = 3
     """Return the task to the queue, for a worker whose code can read the stored values."""
     GIVE_UP = 4
+    """No attempt follows, because the error rules it out or none is left. `is_on_purpose` tells the two apart."""
 
 
 class Verdict(NamedTuple):

@@ -169,7 +169,7 @@ class Failures:
         on_purpose: bool = False,
         hung: bool = False,
     ) -> Stop:
-        """End the run without a retry, so that the task fails once its undo steps have run.
+        """End the run without a retry. The task then fails, runs its undo steps first, or asks whether to undo.
 
         Args:
             error: The exception that fails the task.
@@ -387,7 +387,7 @@ class Failures:
         """Forget the function's blocks, because it is replayed once more to find its undo steps."""
         self.exits = None
 
-    def begin_undoing(self) -> None:
+    def forget_function(self) -> None:
         """Forget what the replayed function has left, because only undo steps run from now on."""
         self.misused, self.exits = False, None
 

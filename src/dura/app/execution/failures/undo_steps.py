@@ -1,4 +1,4 @@
-"""The last run of a task that fails or is cancelled: which undo steps it calls, and how the task then ends.
+"""The last execution of a task that fails or is cancelled: which undo steps it calls, and how the task then ends.
 
 The store does not contain functions. So the task's function is replayed first, and registers them again.
 
@@ -105,7 +105,7 @@ class Undoing:
         """
         run = self._run
         run.spawns.decide()
-        run.failures.begin_undoing()
+        run.failures.forget_function()
         registered, finished = run.replay.begin_undoing(), run.replay.history.outcomes
         if run.steps.new_steps is not None:
             registered = run.steps.new_steps.begun_first(registered)
@@ -146,7 +146,7 @@ class Undoing:
                 point.settle_doubts()
             else:
                 point.settle_own_doubts()
-            family.begin_undoing(point, is_first=bool(undos) and self._ending.is_intact)
+            family.record_beginning(point, is_first=bool(undos) and self._ending.is_intact)
             return undos
         if undos and (until := next_check(run, executing)) is not None:
             raise run.lifecycle.pause(until)
@@ -541,7 +541,7 @@ class FamilyStop:
         was_requeued = run.store.read(partial(follows_unknown_outcome, task_id=run.task_id))
         return {} if was_requeued else overdue
 
-    def begin_undoing(self, point: PointOfNoReturn, *, is_first: bool) -> None:
+    def record_beginning(self, point: PointOfNoReturn, *, is_first: bool) -> None:
         """Record that the undo steps begin, or raise `Stop` if the family has changed since `point` was read.
 
         `is_first` says that no earlier run has recorded this. One transaction makes the checks and the records,
