@@ -97,7 +97,7 @@ class CrowdMoves(TaskMoves):
         if has_turn:
             # A worker takes its turn when its handler has ended: nobody holds that claim again.
             for held in starmap(claim.find_claim, list(claim._claims)):
-                held.forget_steps()
+                held.engine_calls.forget_steps()
 
     def crowded(self, calls: list[Callable[[], Any]]) -> list[Any]:
         """What the calls return or raise, made by threads that stand in line one behind the other."""

@@ -200,7 +200,7 @@ class Attempt:
             return outcome if self.is_stored else run.steps.save(step.name, outcome, step.was)
         finally:
             run.steps.threads.leave(thread)
-            if self._stage is CHECKING:
+            if self._stage in (CHECKING, EXECUTING):
                 # The function was never called. But the task's deadline may have marked this call as
                 # abandoned, and the store must then learn that it is over.
                 self.note_return(None)
