@@ -314,7 +314,7 @@ class _UntypedColumn:
             return value
         raise InvalidValue(
             f"{self._name} has no type, and {'this cell' if self._is_secret else shown(bare)} {why}. Give "
-            "the parameter a type and restart a worker, or use JSON Lines"
+            "the parameter a type annotation and restart a worker, which records the types. Or use JSON Lines"
         )
 
 

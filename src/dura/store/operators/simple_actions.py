@@ -96,7 +96,7 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
         raise task.refused(
             "wake",
             f"it {what}. Waking only shortens a start delay, a retry delay, or the delay after a worker "
-            "could not run the task.",
+            "has put the task back without running it.",
         )
     run = task.run
     step_attempts.make_due(tx, task_id)

@@ -229,9 +229,9 @@ def _warn_of_step_retry(run: Execution, step: StepCall) -> None:
         return
     if run.definition.warnings.is_first("step retry"):
         logger.warning(
-            "%s: step %r will be retried although its task has `attempts=1`, because that setting applies "
-            "only to the code between steps. To limit the step, use `Step(..., attempts=1)`. This is "
-            "logged once per task name.",
+            "%s: step %r will be retried although its task has `attempts=1`, which covers only errors outside "
+            "of steps. To turn off the step's retries, use `Step(..., attempts=1)`. This is logged once per "
+            "task name.",
             *(run.definition.name, step.name),
         )
 
