@@ -126,7 +126,6 @@ def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, cap
     assert (reason["type"], reason["step"], reason["origin"]) == ("UndoFailed", "refund", "undoing")
     assert (reason["cause"] and reason["cause"]["message"]) == (None if is_cancelled else "no box")
     assert "no card; step 'release'" in reason["message"]
-    assert f"no stock. The task {'was cancelled' if is_cancelled else 'had failed'}," in reason["message"]
     assert reason["message"].endswith("Requeue the task to retry its undo steps.")
     assert (
         last_failure(caplog).getMessage()

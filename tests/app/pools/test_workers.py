@@ -15,6 +15,7 @@ from dura.workers.pool_state import PoolState
 from support.processes import forked
 from support.processes.waiting import ask_to_stop, wait_until
 from support.stores.clocks import ManualClock
+from support.stores.pools import always_park
 from support.stores.stores import Address, plain, rows
 
 
@@ -110,9 +111,9 @@ def test_a_step_may_take_longer_than_the_lease(app: Dura, drains: bool) -> None:
     assert rows(app.path, "SELECT reclaims, attempt FROM runs") == [(0, 1)]
 
 
-def test_a_function_that_swallows_everything_cannot_repeat_a_step(
-    app: Dura, done: list[object], caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_function_that_swallows_everything_cannot_repeat_a_step(app, done, caplog, monkeypatch) -> None:
+    always_park(monkeypatch)
+
     @app.task
     def job(ctx: Context) -> str:
         try:

@@ -55,7 +55,7 @@ def test_replaced_children_are_marked_and_count_as_no_failures(site):
     family = site.page(parent).family
     assert (family.completed, family.failed, family.cancelled, family.replaced) == (3, 0, 0, 3)
     assert plain(family_progress(family)).endswith("3 of 3 children ended  3 replaced")
-    assert "⊘ 3 replaced" in site.shown(parent)
+    assert "→ 3 replaced" in site.shown(parent)
     assert not re.search(r"✗ (reward|\d)", site.shown(parent))
     for said in (row_of(site, old[0]), site.shown(old[0]), why(site, old[0])):
         assert "replaced" in said

@@ -22,6 +22,9 @@ STORED_JSON = {"value", "failure_reason", "meta"}
 CHANGED = {"file", "read_seconds", "ready", "overlap", "other_arguments"}
 """The finished cancellation makes more tasks ready. The changelog has upgrade steps for the last two."""
 
+DROPPED = {"steps_vary"}
+"""This internal field served only a guess of a task's number of steps."""
+
 FILLED_MORE_OFTEN = {"attempt", "error", "asks"}
 """These internal fields now describe the wait of every sleeping task in every list. No JSON has them."""
 
@@ -54,7 +57,7 @@ def is_filled_in(key, before, activity):
 
 def losses(old, new, place):
     if isinstance(old, dict) and isinstance(new, dict):
-        for key in old.keys() - CHANGED:
+        for key in old.keys() - CHANGED - DROPPED:
             before, after = old[key], new.get(key, "missing")
             if place.endswith(".activity") and is_filled_in(key, before, new):
                 continue

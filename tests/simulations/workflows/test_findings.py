@@ -170,7 +170,7 @@ def test_a_person_decides_on_an_undo_step_that_was_registered_after_an_irreversi
 ):
     app, handle, done = order_with_an_apology
     [asked] = app.engine.open_questions()
-    assert (done, "The irreversible 'apologise' has finished" in asked.question) == (["apologise"], True)
+    assert (done, "The irreversible step 'apologise' has finished" in asked.question) == (["apologise"], True)
     app.answer(handle, "fail")
     sandbox.drain()
     assert done == ["apologise", "release"]

@@ -14,6 +14,11 @@ def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_threads, "_STOP_CHECK_SECONDS", 0.01)
 
 
+def always_park(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let no ordinary task keep its worker during a wait, so that even the shortest one costs a replay."""
+    monkeypatch.setattr("dura.workers.worker._MAX_STAY_SECONDS", 0.0)
+
+
 def seen(engine: DurableEngine, want: Want) -> Snapshot:
     """A snapshot, by the engine's clock."""
     with Monitor(engine.database.address, clock=engine.database.options["clock"]) as monitor:

@@ -41,7 +41,7 @@ GLYPHS: Final[dict[str, str]] = {
     State.COMPLETED: "✓",
     State.FAILED: "✗",
     State.CANCELLED: "⊘",
-    REPLACED: "⊘",
+    REPLACED: "→",
 }
 STYLES: Final[dict[str, str]] = {
     State.PENDING: "white",

@@ -13,6 +13,7 @@ from dura.testing import Sandbox
 from dura.workers.pool import prepare_pool
 from dura.workers.pool_state import PoolState
 from support.processes.waiting import wait_until
+from support.stores.pools import always_park
 from support.stores.stores import Address, lock_out
 
 
@@ -247,8 +248,9 @@ def test_a_function_does_not_see_that_the_store_is_locked(
 
 
 def test_a_function_does_not_fail_because_the_store_is_locked_when_it_returns(
-    path: Address, done: list[object]
+    path, done, monkeypatch
 ) -> None:
+    always_park(monkeypatch)
     app = Dura(path)
     app.use(DurableEngine(app.path, busy_timeout_ms=20))
 

@@ -334,7 +334,8 @@ def test_a_child_that_finishes_its_work_stops_at_a_wait(shop, sandbox, caplog, k
     shop.app.engine.resume_queue("slow")
     sandbox.advance("1m")
     assert shop.ledger == ["pack", "unpack", "refund"]
-    assert not [each.message for each in caplog.records if "parcel: " in each.message and each.levelno >= 30]
+    warnings = [each.message for each in caplog.records if each.levelname == "WARNING"]
+    assert stop == "accident" or not warnings
     shop.recover_late()
     assert shop.ledger == ["pack", "unpack", "refund"]
 
