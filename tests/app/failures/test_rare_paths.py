@@ -7,7 +7,7 @@ from contextvars import Context as Variables
 import pytest
 
 from app.stored import stored
-from dura import AsyncContext, Context, Dura, EventTimeout, RetryStrategy, Step, StepFailed
+from dura import AsyncContext, Context, Dura, EventTimeout, RetryStrategy, Step, StepFailed, process_task
 from dura.app.execution.steps import abandoned_calls
 from dura.base.store_address import is_server
 from dura.errors import StoreBusy
@@ -200,3 +200,21 @@ def test_the_log_says_if_a_call_that_has_timed_out_could_not_be_recorded(real, c
     with real.workers(1):
         wait_until(lambda: handle.status() == "failed")
     assert "cannot record whether step 'charge'" in caplog.text
+
+
+def test_a_task_that_a_step_executes_is_not_inside_that_step(real, done):
+    @real.task(queue="inner")
+    def inner(ctx: Context) -> None:
+        done.append(ctx.current_step)
+
+    def work(queue):
+        claimed = real.engine.claim_task(worker_id=queue, queue=queue)
+        process_task(real.engine, handlers=real.handlers(), task=claimed)
+
+    @real.task(queue="outer")
+    def outer(ctx: Context) -> None:
+        ctx.step("work", work, "inner")
+
+    inner.spawn(), outer.spawn()
+    work("outer")
+    assert done == [None]

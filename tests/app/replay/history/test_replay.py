@@ -107,3 +107,10 @@ def test_an_async_function_gets_outcomes_in_the_order_in_which_they_were_stored(
     for step in ("third", "second", "first"):
         order.want(step)
     assert [order.take(order.first_wanted()).value for _ in range(3)] == ['"first"', '"second"', "3"]
+
+
+@pytest.mark.parametrize(("stopped_after", "missed"), [("ship", None), ("charge", "ship")])
+def test_the_stored_undo_steps_are_complete_only_if_no_step_has_finished_since(stopped_after, missed):
+    replay = Replay("t", history("charge", "ship", owed=Owed(stopped_after)), CANCELLING)
+    replay.begin("charge")
+    assert (undo_search.missed(replay), undo_search.owes_nothing(replay)) == (missed, missed is None)
