@@ -1,4 +1,4 @@
-"""The states of one execution, and all transitions between them. `docs/architecture.md` draws them.
+"""The states of one execution, and all transitions between them.
 
 Three things happen to an execution, each at most once, and any thread may cause them:
 
