@@ -108,9 +108,10 @@ class _Family:
                     yield at
 
     def has_left_handler(self, task: str) -> bool:
-        """Whether an irreversible step has handled the failure of a step that has later succeeded."""
+        """Whether an irreversible step has handled the failure of a step or child that has later succeeded."""
         effects = [each for each in self._ledger if (each.kind, each.job) == ("effect", task)]
-        finished = {each.name for each in effects}
+        results = [each for each in self._ledger if (each.kind, each.job) == ("sees", task)]
+        finished = {each.name for each in (*effects, *results)}
         return any(each.name in self._steps and each.value["handles"] in finished for each in effects)
 
     def lineage(self, task: str) -> Iterator[str]:

@@ -19,6 +19,8 @@ SUCCESSOR_SHIPS: Final = range(148, 149)
 """The successor of a child finishes an irreversible step, and then the parent is cancelled."""
 HANDLER_SHIPS: Final = range(597052023, 597052024)
 """A requeue leaves an irreversible handler behind, in a task that does not ask before undo."""
+HANDLER_OF_CHILD_SHIPS: Final = range(360119703, 360119704)
+"""The same happens to the handler of a child's failure."""
 
 
 @pytest.fixture(autouse=True)
@@ -26,7 +28,7 @@ def quiet(caplog):
     caplog.set_level(logging.CRITICAL, "dura")
 
 
-@pytest.mark.parametrize("seeds", batches(SEEDS, SUCCESSOR_SHIPS, HANDLER_SHIPS))
+@pytest.mark.parametrize("seeds", batches(SEEDS, SUCCESSOR_SHIPS, HANDLER_SHIPS, HANDLER_OF_CHILD_SHIPS))
 def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(seeds, server, count):
     seen = Counter()
     for seed in seeds if server is None else seeds[:15]:
