@@ -73,7 +73,8 @@ def note(effect: str, name: str | None = None) -> str:
 
 
 def replay(ctx: Context | AsyncContext):
-    return ctx.sleep("replay", 0.05)
+    """Sleep for longer than a run ever keeps its worker, which is one second."""
+    return ctx.sleep("replay", 1.05)
 
 
 def twice(name: str) -> Step:
