@@ -19,6 +19,7 @@ from dura.base.text.shell_quoting import example
 from dura.cli.command import MEANINGS, Exit
 from dura.cli.commands import COMMANDS
 from support.processes.shells import split
+from support.processes.terminal import left_on_screen
 from support.processes.waiting import wait_until
 from support.stores.stores import Address, dump, plain
 
@@ -290,7 +291,7 @@ def on_a_terminal(columns: int, *arguments: str | Path) -> str:
     os.close(master)
     assert process.wait(timeout=60) == 0
     assert b"\x1b[1m" in shown
-    return re.sub(r"\x1b\[[0-9;]*m", "", shown.decode().replace("\r\n", "\n"))
+    return re.sub(r"\x1b\[[0-9;]*m", "", left_on_screen(shown))
 
 
 @pytest.mark.sqlite

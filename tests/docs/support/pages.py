@@ -10,6 +10,8 @@ import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from support.processes.terminal import left_on_screen
+
 ROOT = Path(__file__).parents[3]
 DOCS = ROOT / "docs"
 PAGES = sorted(
@@ -133,6 +135,6 @@ def on_a_terminal(command: str, folder: Path, exit_code: int = 0) -> str:
     finally:
         os.close(writer)
         os.close(reader)
-    text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", shown.decode().replace("\r\n", "\n"))
+    text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", left_on_screen(shown))
     assert process.returncode == exit_code, f"{command} printed\n{text}"
     return "\n".join(line.rstrip() for line in text.splitlines()) + "\n"
