@@ -150,6 +150,11 @@ class PoolState:
         """What wakes the pool's idle workers, and how often the pool looks for commits of other processes."""
         self.expects_run = False
         """Whether the latest claim of an idle worker found a run on a server, so that the next one probably does."""
+        self.has_backlog = False
+        """Whether a waiting run had to free its worker for another run, and no worker has been idle since.
+
+        Runs are then suspended at once at their waits, which saves a read and a write each.
+        """
         self.outlooks: dict[int, Outlook] = {}
         """The outlook that a worker has left for the idle worker that it wakes, by the signal's version."""
         self.unknown_names: set[str] = set()

@@ -217,6 +217,21 @@ def test_a_run_that_stays_makes_room_for_work_that_becomes_due(
         assert handle.status() == "sleeping"
 
 
+def test_a_backlog_is_noticed_once_and_ends_when_a_worker_is_idle(
+    shop: Dura, path: Address, done: list[object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reads, anything_due = [], worker.anything_due
+    monkeypatch.setattr(worker, "anything_due", lambda *a, **k: reads.append(1) or anything_due(*a, **k))
+    listen = listener(shop, done)
+    backlog = [listen.spawn() for _ in range(TURNS)]
+    with pool(shop, 1):
+        assert [each.status() for each in backlog] == ["sleeping"] * TURNS
+        assert len(reads) == 1
+        alone = listen.spawn()
+        waits(alone, path)
+        assert alone.status() == "running"
+
+
 def test_an_idle_worker_of_a_lane_is_not_free_for_higher_priorities(engine: DurableEngine) -> None:
     lane = worker.Worker(worker.PoolState(engine=engine, handlers={}), worker_id="w", max_priority=0)
     assert [lane.is_free_for(each) for each in (-1, 0, 1, None)] == [True, True, False, False]
