@@ -20,8 +20,9 @@ from typing import Any, Final, NoReturn, Protocol
 from dura.base.clock import to_text
 from dura.db.connection import Connection, Row, Values
 from dura.errors import StoreError
-from dura.records import Lease, StoreFile, WriteFault
+from dura.records import StoreFile, WriteFault
 from dura.redaction import Redaction
+lazy from dura.records.monitor.list_rows import Lease
 
 PART_SECONDS: Final = 0.5
 """Time limit in seconds for all queries that read one part of a snapshot, such as the task list."""

@@ -82,6 +82,9 @@ _END_SECONDS: Final = 2.0
 _NOT_FOR_POOLS: Final = (
     "dura.actions", "dura.app.dry_run", "dura.cli", "dura.contrib", "dura.metrics", "dura.monitor", "dura.testing",
     "dura.workers.processes.auto_reload", "dura.workers.processes.supervisor",
+    "dura.db.sqlite.backup", "dura.db.sqlite.schema.upgrade_", "dura.store.queries.read_only_backend",
+    "dura.records.monitor.list_rows", "dura.records.monitor.queries", "dura.records.monitor.snapshot",
+    "dura.records.monitor.task_detail", "dura.records.monitor.wait_reasons",
 )  # fmt: skip
 """What a pool does not need, or has loaded before its workers start if it does."""
 

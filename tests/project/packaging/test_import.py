@@ -166,6 +166,18 @@ def test_a_running_pool_imports_nothing_of_dura(tmp_path: Path, run: str) -> Non
     assert done.stdout == "[]\n", done.stderr
 
 
+def test_a_pool_starts_without_the_rows_of_the_monitor(tmp_path: Path) -> None:
+    """Making their classes would take a quarter of the time in which a killed worker comes back."""
+    path = str(tmp_path / "store.db")
+    dura.DurableEngine(path).close()
+    program = (
+        f"from dura import Dura; app = Dura({path!r}); job = app.task(name='job')(lambda: 1)\n"
+        "with app.workers(1): job.spawn().result()"
+    )
+    loaded = modules_in("dura.records.monitor", loaded_by(program, with_packages=True))
+    assert not {"list_rows", "snapshot", "task_detail"} & loaded
+
+
 def test_a_pool_has_loaded_what_the_applications_monitor_reads_with(tmp_path: Path) -> None:
     program = f"""
 import sys

@@ -21,7 +21,7 @@ def load_monitor_queries() -> None:
     """If the program has imported `Monitor`, load the rest of what it reads with."""
     if "dura.monitor.snapshot" in sys.modules:
         parts = ("dura.monitor.lists", "dura.monitor.problems", "dura.monitor.task")
-        load_lazy_imports((*parts, "dura.filters", "dura.store", "dura.timing"), leave_out=())
+        load_lazy_imports((*parts, "dura.filters", "dura.records", "dura.store", "dura.timing"), leave_out=())
 
 
 def load_if_lazy(module: str, class_name: str) -> None:

@@ -1,4 +1,4 @@
-"""The records of how the tasks of a name are doing: their errors and their symptoms."""
+"""The records of how the tasks of a name are doing: their number, their errors and their symptoms."""
 
 import re
 from collections import defaultdict
@@ -17,6 +17,18 @@ _POSSIBLE_ID: Final = re.compile(r"(?<![\w.@-])((?=[\w.-]*[\d@])[\w.@-]+)")
 _TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?(?:Z|[+-]\d\d:?\d\d)?")
 """Matches a timestamp. Its hours and minutes repeat from task to task, and would be mistaken for error codes."""
 _HTTP_STATUS: Final = re.compile(r"(?:4[0-2]|50)\d\.?")
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class CountRow:
+    """Number of tasks with this queue, name and state."""
+
+    queue: str
+    name: str
+    state: str
+    count: int
+    replaced: int = field(default=0, repr=False)
+    """Internal: how many of these tasks have failed, but a requeue has replaced them."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

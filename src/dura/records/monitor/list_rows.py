@@ -223,18 +223,6 @@ class AddedSchedules:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class CountRow:
-    """Number of tasks with this queue, name and state."""
-
-    queue: str
-    name: str
-    state: str
-    count: int
-    replaced: int = field(default=0, repr=False)
-    """Internal: how many of these tasks have failed, but a requeue has replaced them."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
 class TaskRow(Labelled):
     """A task in a list."""
 

@@ -5,13 +5,12 @@ from datetime import datetime
 from typing import Literal
 
 from dura.records.engine_results import FailureInfo
-from dura.records.monitor.health import ErrorCounts, FailingTasks, Symptom
+from dura.records.monitor.health import CountRow, ErrorCounts, FailingTasks, Symptom
 from dura.records.monitor.list_rows import (
     AddedSchedules,
     Approval,
     AuditRow,
     AwaitedEvent,
-    CountRow,
     DeferredTasks,
     EventRow,
     Lease,
