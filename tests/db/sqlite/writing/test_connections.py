@@ -54,6 +54,46 @@ def test_connections_of_threads_that_ended_are_closed(path: Path) -> None:
         gc.enable()
 
 
+def test_a_new_thread_takes_over_the_connection_of_one_that_ended(engine: DurableEngine) -> None:
+    used, counts = set(), []
+
+    def request() -> None:
+        used.add(engine.database.read(lambda connection: connection))
+        counts.append(engine.ready_run_count())
+
+    for _ in range(5):
+        engine.spawn_task(name="job", params=None)
+        on_threads(1, request)
+    assert (len(used), counts) == (1, [1, 2, 3, 4, 5])
+
+
+def test_threads_that_come_and_go_never_share_a_connection(engine: DurableEngine) -> None:
+    for _ in range(50):
+        used, together = set(), threading.Barrier(6, timeout=60)
+
+        def request(used: set[object] = used, together: threading.Barrier = together) -> None:
+            together.wait()
+            used.add(engine.database.read(lambda connection: connection))
+            together.wait()
+            used.add(engine.database.read(lambda connection: connection))
+
+        on_threads(6, request)
+        assert len(used) == 6
+
+
+@pytest.mark.posix(reason="Windows does not replace an open file")
+def test_a_new_thread_does_not_go_on_reading_a_file_that_was_replaced(path: Path, tmp_path: Path) -> None:
+    engine, restored, counts = DurableEngine(path), DurableEngine(tmp_path / "backup.db"), []
+    restored.spawn_task(name="job", params=None)
+    restored.close()
+    engine.close()
+    on_threads(1, lambda: counts.append(engine.ready_run_count()))
+    os.replace(tmp_path / "backup.db", path)
+    on_threads(1, lambda: counts.append(engine.ready_run_count()))
+    engine.close()
+    assert counts == [0, 1]
+
+
 @pytest.mark.posix(reason="counts descriptors in /proc")
 def test_an_engine_that_is_dropped_unclosed_leaves_nothing_open(path: Path) -> None:
     engine = DurableEngine(path)
