@@ -427,11 +427,8 @@ def as_step(run: Execution, step: StepCall) -> StepCall:
 def _in_transaction(run: Execution, step: StepCall, /, *args: Any, **kwargs: Any) -> Stored:
     def call(tx: StoreTransaction) -> tuple[Stored, Sequence[str]]:
         transaction = Transaction(run.definition.app, tx, (run, step.name))
-        before = _of_step.set(transaction)
-        try:
+        with _of_step.set(transaction):
             result = dump_result(step.codec, step.fn(transaction, *args, **kwargs), step.name)
-        finally:
-            _of_step.reset(before)
         outcome = Stored(encode(result, f"the result of step {step.name!r} of task {run.task_id}"))
         return outcome, transaction._children  # noqa: SLF001
 

@@ -6,7 +6,7 @@ Without a provider, a `Dura` opens its path and waits for workers. Spawns and st
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 lazy from concurrent.futures import Future
@@ -102,17 +102,12 @@ def for_process(provider: Provider) -> Iterator[None]:
         installed.remove(provider)
 
 
-@contextmanager
-def for_context(provider: Provider) -> Iterator[None]:
+def for_context(provider: Provider) -> AbstractContextManager[object]:
     """Let a provider serve the current `contextvars` context during the block.
 
     Copies of the context that are made in the block keep the provider after the block has ended.
     """
-    before = in_effect.set([provider])
-    try:
-        yield
-    finally:
-        in_effect.reset(before)
+    return in_effect.set([provider])
 
 
 def of_sandbox() -> SandboxProvider | None:

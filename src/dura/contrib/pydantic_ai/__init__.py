@@ -336,12 +336,8 @@ class Durability(durable.BaseDurabilityCapability[Any]):
                 f"agent {self.name!r} cannot run durable steps, because task {task.name!r} is not async. "
                 "Make the task async and await agent.run(...), or call the agent inside a single ctx.step."
             )
-        reset = _agent_run.set(str(ctx.run_id).removesuffix(_run_id_suffix()))
-        try:
-            with durable.replay_scope():
-                return await super().wrap_run(ctx, handler=handler)
-        finally:
-            _agent_run.reset(reset)
+        with _agent_run.set(str(ctx.run_id).removesuffix(_run_id_suffix())), durable.replay_scope():
+            return await super().wrap_run(ctx, handler=handler)
 
     async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:
         """Raise the error that ended the agent run, wrapped in its `StepFailed` if it came from a failed step.
@@ -357,11 +353,8 @@ class Durability(durable.BaseDurabilityCapability[Any]):
         """Execute a tool call, and prefix the names of the steps inside it with the tool's name and call id."""
         if not self.in_durable_context:
             return await super().wrap_tool_execute(ctx, call=call, **rest)
-        reset = _tool_call.set(_unique(f"{_turn(ctx)}/{call.tool_name} {call.tool_call_id}", "/call") + "/")
-        try:
+        with _tool_call.set(_unique(f"{_turn(ctx)}/{call.tool_name} {call.tool_call_id}", "/call") + "/"):
             return await super().wrap_tool_execute(ctx, call=call, **rest)
-        finally:
-            _tool_call.reset(reset)
 
 
 @dataclass(kw_only=True)
