@@ -22,6 +22,10 @@ SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
 FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
 FAILED_CALLS: Final = (OutcomeKind.FAILURE, OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
 """The failures that a call raises in the function: of a step, of another task, and of a group."""
+RAISING: Final = (*FAILED_CALLS, OutcomeKind.TIMEOUT)
+"""The kinds of outcomes that raise an exception in the function."""
+PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
+"""The kinds of outcomes that do not prove that the task's function has made progress."""
 BOOKKEEPING: Final = frozenset(
     (*SPAWNS, *FAILURES, *FAILED_CALLS, OutcomeKind.GROUP, OutcomeKind.GROUP_RESULT, OutcomeKind.WRITE)
 )

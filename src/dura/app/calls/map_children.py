@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import batched
 from typing import Any, Final, NamedTuple
 
 from dura.app.definitions.hooks import AroundSpawn
@@ -107,8 +108,7 @@ class Children[R]:
                 self._group, rest = self._begin(call) if stored is None else self._resume(stored)
             except Unfit as error:
                 raise run.lifecycle.leave_to_others(error) from error
-            for start in range(0, len(rest), BATCH):
-                more = rest[start : start + BATCH]
+            for more in batched(rest, BATCH, strict=False):
                 if not run.is_dry:
                     run.store.write(
                         partial(child_tasks.continue_group, group=self._group, holder=run.holder, more=more)

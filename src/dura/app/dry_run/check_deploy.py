@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from dura.app.application import Dura
 from dura.app.definitions.code_checksums import OwnCode
+from dura.app.definitions.option_checks import positive_seconds
 from dura.app.definitions.task_definition import Definition
 from dura.app.dry_run.classify_trace import Judge
 from dura.app.dry_run.findings import CUT_SHORT, Allowed, Findings, Line, Observation
@@ -27,7 +28,7 @@ from dura.app.dry_run.trace import IdleSelector, Resumed, Trace
 from dura.app.dry_run.write_guard import WriteRefused, needs_upgrade, read_only_engine, reading_only, task_ids
 from dura.app.execution.failures.describe_failure import in_one_line
 from dura.app.replay.replay import Stop, patch_name
-from dura.base.argument_checks import check_text, seconds_of
+from dura.base.argument_checks import check_text
 from dura.base.clock import Clock, monotonic
 from dura.base.reserved_names import UNDO_QUESTION
 from dura.base.states import TERMINAL, OutcomeKind, State
@@ -35,7 +36,7 @@ from dura.base.system.cpython_internals import current_frame
 from dura.base.text.display import plural
 from dura.db.connection import Connection
 from dura.engine import DurableEngine
-from dura.errors import ActionRefused, InvalidValue, StoreError, TaskNotFound, Unfit, shown
+from dura.errors import ActionRefused, InvalidValue, StoreError, TaskNotFound, Unfit
 from dura.monitor import describe_preview
 from dura.parsing.durations import Duration
 from dura.records import ClaimedTask
@@ -107,8 +108,7 @@ def replay_tasks(
         TaskNotFound: The single task does not exist.
         StoreError: The store cannot be read.
     """
-    if (seconds := seconds_of(timeout, "timeout")) <= 0:
-        raise InvalidValue(f"timeout must be > 0 seconds, not {shown(timeout)}")
+    seconds = positive_seconds(timeout, "timeout")
     names = [check_text(each, "a name in allow") for each in ([allow] if isinstance(allow, str) else allow)]
     with closing(read_only_engine(store, clock)) as engine, reading_only(app, engine):
         survey = Survey(app, engine, Allowed(names))

@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial, wraps
 from time import monotonic
-from typing import Any, Final
+from typing import Any
 lazy from hashlib import sha256
 
 from dura.app.execution.execution_observer import DryStore
@@ -17,7 +17,6 @@ from dura.app.execution.stream_buffer import Outbox
 from dura.app.replay.replay import Replay
 from dura.base.log import logger_of
 from dura.base.runtime.lazy_attribute import set_once
-from dura.base.states import OutcomeKind
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction, claims_version
 from dura.errors import (
@@ -26,6 +25,7 @@ from dura.errors import (
 )
 from dura.records.discrepancy_kinds import warning
 from dura.records.step_outcomes import (
+    PASSING,
     History,
     Stored,
     UndoChanges,
@@ -45,8 +45,6 @@ logger = logger_of("dura.app")
 
 type Write = Callable[[Callable[[Transaction], Any]], Any]
 """Runs an operation in a transaction that the application has opened, and returns its result."""
-
-_PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 
 
 def read_history(claim: Claim) -> History:
@@ -233,7 +231,7 @@ class StoreAccess:
         for step, outcome in stored.items():
             self._claim.handler.note_outcome(step)
             self._replay.record(step, outcome)
-        lasting = (step for step, each in stored.items() if each.kind not in _PASSING)
+        lasting = (step for step, each in stored.items() if each.kind not in PASSING)
         self._claim.note_stored(self.database, lasting)
 
     @ends_run

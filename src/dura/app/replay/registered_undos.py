@@ -1,16 +1,12 @@
 """The undo steps that a task's function has registered, and the irreversible steps that cancel some of them."""
 
 from collections.abc import Container, Mapping, Sequence
-from typing import Final
 
 from dura.app.definitions.step_options import StepCall, Undo
 from dura.app.replay.unstored_undos import UnstoredUndos
 from dura.base.runtime.lazy_attribute import on_first_use
 from dura.base.states import OutcomeKind
-from dura.records.step_outcomes import CANCELLED, FAILED_CALLS, History, UndoChanges, UndoKind
-
-RAISING: Final = (*FAILED_CALLS, OutcomeKind.TIMEOUT)
-"""The kinds of outcomes that raise an exception in the function."""
+from dura.records.step_outcomes import CANCELLED, RAISING, History, UndoChanges, UndoKind
 
 
 class RegisteredUndos:

@@ -19,14 +19,14 @@ lazy from ast import literal_eval
 
 from dura.app.definitions.step_options import Undo, called_twice
 from dura.app.replay.except_blocks import ExceptBlocks
-from dura.app.replay.registered_undos import RAISING, RegisteredUndos
+from dura.app.replay.registered_undos import RegisteredUndos
 from dura.app.replay.requeued_calls import RequeuedCalls
 from dura.app.replay.skipped_calls import Skipping
 from dura.app.replay.step_names import StepNames
 from dura.base.reserved_names import RATE_STEP
 from dura.base.runtime.lazy_attribute import on_first_use
 from dura.base.states import OutcomeKind
-from dura.records.step_outcomes import Attempts, Ending, History, Stored, write_in
+from dura.records.step_outcomes import RAISING, Attempts, Ending, History, Stored, write_in
 
 _PATCH: Final = "patched("
 """Prefix of the name under which the answer of a `ctx.patched` call is stored.

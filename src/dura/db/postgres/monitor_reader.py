@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, datetime
-from itertools import chain
+from itertools import batched, chain
 from time import monotonic
 from typing import Any, Final
 
@@ -272,8 +272,7 @@ class ServerReadTransaction(ReadTransaction):
     def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[Row]:
         found: list[Row] = []
         one = f"({for_postgres(sql)})"
-        for start in range(0, len(each), _MAX_UNION_QUERIES):
-            some = each[start : start + _MAX_UNION_QUERIES]
+        for some in batched(each, _MAX_UNION_QUERIES, strict=False):
             try:
                 found.extend(self.stream(" UNION ALL ".join([one] * len(some)), [*chain(*some)]))
             except OutOfTimeError:

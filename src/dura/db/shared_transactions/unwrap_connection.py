@@ -15,20 +15,15 @@ _ASYNC: Final = "sqlalchemy.ext.asyncio"
 
 def driver_connection(given: Any) -> Any:
     """Return the driver's connection inside a Django or SQLAlchemy object, or `given` if it is neither."""
-    found = given
-    if is_a(found, "sqlalchemy.orm", "Session") or is_a(found, "sqlalchemy.orm", "scoped_session"):
-        found = _connection_of(found)
-    if is_a(found, "sqlalchemy.engine", "Connection"):
+    if (found := sqlalchemy_connection(given)) is not None:
         if not found.in_transaction():
             found.begin()  # Without this, SQLAlchemy's `commit` would do nothing.
-        found = found.connection.driver_connection
-    elif hasattr(found, "ensure_connection"):  # This is a Django connection, or its proxy.
-        # Django 4.1 and later run this health check whenever they create a cursor.
-        if hasattr(found, "close_if_health_check_failed"):
-            found.close_if_health_check_failed()
-        found.ensure_connection()
-        found = found.connection
-    return found
+        return found.connection.driver_connection
+    if hasattr(given, "ensure_connection"):  # This is a Django connection, or its proxy.
+        given.close_if_health_check_failed()  # Django runs this check whenever it creates a cursor.
+        given.ensure_connection()
+        return given.connection
+    return given
 
 
 def sqlalchemy_connection(given: Any) -> Any:

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from dura.base.clock import FOREVER, from_text, seconds_between
+from dura.base.grouping import grouped
 from dura.base.states import State
 from dura.db.connection import Connection
 from dura.db.statement import with_fragments
@@ -258,9 +259,7 @@ def _wake_with_limits(tx: Transaction, keys: Mapping[Run, str]) -> list[Run]:
     later = overtaking(tx, {run.run_id: key for run, key in keys.items()})
     left = [run for run in keys if run.run_id in later]
     ready = [run for run in keys if run.run_id not in later]
-    by_key: dict[str, list[Run]] = {}
-    for run in ready:
-        by_key.setdefault(keys[run], []).append(run)
+    by_key = grouped(ready, lambda run: keys[run])
     with suppress(NotStorable):
         if len(by_key) > 1 and tx.unless_locked(partial(_wake, tx, ready)):
             return left

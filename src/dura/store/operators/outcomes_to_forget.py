@@ -15,7 +15,7 @@ from dura.base.states import OutcomeKind
 from dura.db.connection import Connection
 from dura.errors import ActionRefused
 from dura.records.constants import DROPPED_BY_REQUEUE, FINISHED, NEUTRAL, NOT_STEPS
-from dura.records.step_outcomes import FAILED_CALLS, Ending
+from dura.records.step_outcomes import RAISING, Ending
 from dura.store.operators.task_with_run import Task
 from dura.store.queries.engine_queries import readable
 from dura.store.steps.failure_reasons import (
@@ -41,7 +41,6 @@ _MAX_LISTED_STEPS: Final = 20
 
 _OWN_FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.TIMEOUT)
 
-_RAISED: Final = (*FAILED_CALLS, OutcomeKind.TIMEOUT)
 
 _OUTCOMES: Final = f"""
     SELECT c.task_id, c.rowid, c.checkpoint_name, c.kind,
@@ -136,7 +135,7 @@ class Past:
         for task, task_id, run_id in zip(tasks, task_ids, run_ids, strict=True):
             reason = readable(reasons.get(run_id))
             if _was_stopped(reason) and (
-                failed := {each.step for each in outcomes[task_id] if each.kind in _RAISED}
+                failed := {each.step for each in outcomes[task_id] if each.kind in RAISING}
             ):
                 # If the task was waiting for an operator by then, the failure of its previous run has stopped it.
                 before = connection.execute(_PREVIOUS_REASON, (run_id,)).fetchone()
@@ -235,7 +234,7 @@ class Past:
         retried = [
             each
             for each in dropped
-            if each.step in stopping and each.kind in (*_RAISED, OutcomeKind.CANCELLED)
+            if each.step in stopping and each.kind in (*RAISING, OutcomeKind.CANCELLED)
         ]
         if not retried:
             return {}

@@ -23,7 +23,7 @@ from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import InvalidValue
 from dura.records import TaskRef
-from dura.records.step_outcomes import Provenance, Stored
+from dura.records.step_outcomes import PASSING, Provenance, Stored
 from dura.store.claims.pool_registry import heartbeat_ended
 from dura.store.operators.audit_log import Actor, record
 from dura.store.operators.outcomes_to_forget import Past, Rewind
@@ -45,8 +45,6 @@ from dura.values.stored_json import decode, encode
 
 _MAX_LISTED_STEPS: Final = 20
 
-_PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
-"""The kinds of outcomes that do not prove that the task's function has made progress."""
 
 _INSTEAD: Final[dict[str, str]] = {
     WaitKind.EVENT: "waits for an event: emit it with `dura emit`",
@@ -398,7 +396,7 @@ def _repeated_by_requeue(tx: Transaction, task: Task, asking: Asking | None) -> 
 def _has_used_result(tx: Transaction, task: Task, given: _Outcome, steps: list[_Step]) -> bool:
     """Return whether the task has recorded anything that may depend on the manually set result `given`."""
     later = [each.outcome for each in steps if each.outcome and each.outcome.row > given.row]
-    if any(each.given_by is None and each.kind not in _PASSING for each in later):
+    if any(each.given_by is None and each.kind not in PASSING for each in later):
         return True
     if _is_unfit(tx, task):
         # Only calls that failed later count, since other branches of an async function may have been

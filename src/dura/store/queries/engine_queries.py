@@ -5,6 +5,7 @@ The monitor has queries of its own (`queries`), which stop after a time limit.
 
 import json
 from collections.abc import Container, Sequence
+from itertools import batched
 from typing import Any, Final
 
 from dura.base.reserved_names import CHILDREN_ENDED, ENDED
@@ -128,8 +129,7 @@ def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[st
     found: dict[str, bytes | StoreMoved | None] = dict.fromkeys(task_ids)
     # No task has an id with a NUL, and on PostgreSQL it would fail the query for all others.
     task_ids = [each for each in task_ids if "\0" not in each]
-    for start in range(0, len(task_ids), _MAX_IDS_PER_STATEMENT):
-        some = task_ids[start : start + _MAX_IDS_PER_STATEMENT]
+    for some in batched(task_ids, _MAX_IDS_PER_STATEMENT, strict=False):
         rows = connection.execute(with_fragments(f"{_ENDS} ({', '.join('?' * len(some))})"), some)
         for task_id, is_live, result, mark in rows.fetchall():
             if not is_live:

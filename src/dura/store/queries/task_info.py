@@ -3,10 +3,12 @@
 import builtins
 import json
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 from dura import errors
 from dura.base.clock import from_text, moment_or_never
+from dura.base.grouping import grouped
 from dura.base.states import State
 from dura.db.connection import Connection
 from dura.errors import TaskNotFound
@@ -92,9 +94,7 @@ def is_last_attempt(connection: Connection, task_id: str) -> bool:
 
 
 def _infos(connection: Connection, rows: list[Any]) -> list[FullTaskInfo]:
-    by_task: dict[str, list[Any]] = {}
-    for row in rows:
-        by_task.setdefault(row[-1], []).append(row)
+    by_task = grouped(rows, itemgetter(-1))
     flags = [each[-1][-3:] for each in by_task.values()]
     states = states_of_new_arrivals(connection, [task_id for _, has_arrived, task_id in flags if has_arrived])
     too_late = _too_late(connection, [task_id for is_stopped, _, task_id in flags if is_stopped])
@@ -112,8 +112,6 @@ def _too_late(connection: Connection, ids: list[str]) -> set[str]:
         families = connection.execute(_FAMILIES, (json.dumps(ids), _MAX_FAMILY_TASKS)).fetchall()
         if sum(size for _, size, _ in families) < _MAX_FAMILY_TASKS:
             ids = [task_id for task_id, _, marked in families if marked]
-    if not ids:
-        return set()
     return {task_id for task_id in ids if begun(connection, task_id)}
 
 

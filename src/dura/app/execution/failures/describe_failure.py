@@ -20,14 +20,13 @@ from dura.app.definitions import store_override
 from dura.app.replay.except_blocks import failed_step_of
 from dura.app.replay.failure_policy import calls_of, is_successful_exit, members, passed_on
 from dura.app.replay.placeholders import Missing
-from dura.app.replay.registered_undos import RAISING
 from dura.app.replay.replay import WORKING, Replay
 from dura.app.replay.spawn_matching import Call
 from dura.app.replay.stored_exceptions import rebuilt, stored_form
 from dura.errors import GiveUp, StepFailed, TaskFailed, Unfit, mark
 from dura.records import ClaimedTask
 from dura.records.constants import NOT_STEPS
-from dura.records.step_outcomes import Stored, exception_in, failure_in, of_failure
+from dura.records.step_outcomes import RAISING, Stored, exception_in, failure_in, of_failure
 from dura.store.steps import failure_reasons
 from dura.store.steps.failure_reasons import Origin
 from dura.store.waits.streams import BETWEEN_STEPS

@@ -43,7 +43,6 @@ from dura.app.execution.steps.uncommitted_guard import SessionWatch, refuse_insi
 from dura.app.execution.waits.rate_limit_turns import admit_step
 from dura.app.replay.placeholders import stop_at_texts
 from dura.app.replay.replay import Stop
-from dura.base.log import logger_of
 from dura.base.reserved_names import POLL
 from dura.base.runtime.lazy_attribute import set_once
 from dura.base.runtime.locks import Lock
@@ -52,8 +51,6 @@ from dura.records.step_outcomes import Entry, Stored
 from dura.store.waits.waits import Wait, last_poll
 from dura.values.codecs.numpy_scalars import native
 from dura.values.stored_json import encode, is_scalar
-
-logger = logger_of("dura.app")
 
 _serials: Final = count(1)
 

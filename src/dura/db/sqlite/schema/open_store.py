@@ -89,7 +89,8 @@ def prepare(
                 if 0 < version < schema_version.VERSION:
                     _require_upgradable(connection, path, version, is_allowed=upgrade)
                 else:
-                    _back_up(connection, path, command)
+                    if command is not None:
+                        back_up(connection, path, command)
                     if version == 0:
                         return _add_tables(
                             connection, database, is_empty=is_empty, existed=existed, adopt=adopt
@@ -132,11 +133,6 @@ def _require_upgradable(connection: sqlite3.Connection, path: str, version: int,
             path=path,
         )
     refuse_workers(connection, path)
-
-
-def _back_up(connection: sqlite3.Connection, path: str, command: Upgrade | None) -> None:
-    if command is not None:
-        back_up(connection, path, command)
 
 
 def _add_tables(
