@@ -561,6 +561,35 @@ def test_the_command_asks_before_new_children_repeat_finished_steps(app, sandbox
     assert (len(terminal), world.done) == (1, ["report"])
 
 
+@pytest.mark.parametrize("key", [None, "voucher"])
+@pytest.mark.parametrize("has_context", [False, True])
+def test_a_job_or_a_step_that_is_retried_counts_the_steps_of_its_children(
+    app, sandbox, world, has_context, key
+):
+    @app.task
+    def voucher(ctx: Context) -> None:
+        ctx.step("buy", world.call, "buy")
+
+    @app.task(attempts=1)
+    def job() -> None:
+        voucher.options(key=key).spawn()
+        world.call("report")
+
+    @app.task
+    def campaign(ctx: Context) -> None:
+        ctx.step(Step("hand out", attempts=1), job)
+
+    world.down.add("report")
+    handle = (campaign if has_context else job).spawn()
+    sandbox.drain()
+    counted = [step for each in plan_of(app, handle).respawned for step in each.repeated]
+    world.down.clear()
+    world.done.clear()
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert counted == [each for each in world.done if each == "buy"] == ([] if key else ["buy"])
+
+
 def test_the_replacement_of_an_undone_task_counts_the_steps_of_its_children(app, sandbox, world):
     @app.task
     def voucher(ctx: Context, customer: int) -> None:

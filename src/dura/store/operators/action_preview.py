@@ -136,7 +136,11 @@ def plan_requeue(
         read(partial(refuse_if_undone, task_id=task_id))
     options = _Options(task_id, now, children, any_error)
 
+    parents: set[str] = set()
+
     def visit(task: Task, how: Rewind) -> tuple[_Visit, Iterator[Task]]:
+        if task.has_children:
+            parents.add(task.task_id)
         found = read(partial(_visit, task=task, rewind=how, options=options))
         return found, iter(found.returning)
 
@@ -165,11 +169,10 @@ def plan_requeue(
         above = read(partial(requeue_checks.reactions_of_ancestors, task_id=task_id))
     below: list[TaskPlan] = []
     for each in (task, *family.values()):
-        if each.repeated:
+        if each.task_id in parents and (each.repeated or each.fate is Fate.RESUMES):
+            calls = {*each.repeated, *each.retried} - {rewind.given_step if each is task else None}
             below += read(
-                partial(
-                    respawned, task_id=each.task_id, repeated=each.repeated, keeps_id=not each.is_replaced
-                )
+                partial(respawned, task_id=each.task_id, repeated=calls, keeps_id=not each.is_replaced)
             )
     return Plan(task=task, family=tuple(family.values()), reactions_above=above, respawned=tuple(below))
 
