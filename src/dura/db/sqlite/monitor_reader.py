@@ -26,6 +26,8 @@ lazy from dura.db.sqlite.schema.upgraded_copy import PrivateCopy, announce
 _INSTRUCTIONS_BETWEEN_CHECKS: Final = 2000
 """How many SQLite instructions run between two checks of the time limit."""
 
+_LAST_FORMAT_OF_2: Final = 18
+
 _MAX_PART_OF_TIME: Final = 0.1
 """The fraction of its time that a reader may spend on renewing its private copy."""
 
@@ -191,7 +193,7 @@ class _CopyReadTransaction(FileReadTransaction):
     """A read transaction on a private copy, which shows the store as it was when the copy was last current."""
 
     def __init__(self, connection: sqlite3.Connection, file: StoreFile, copy: PrivateCopy) -> None:
-        origin = "1.3.0" if copy.version == 1 else "2.x"
+        origin = "1.3.0" if copy.version == 1 else "2.x" if copy.version <= _LAST_FORMAT_OF_2 else "3.x"
         super().__init__(connection, replace(file, origin=origin), copy.current_at)
         self._living = copy.living
         self.records_pools = copy.version >= catalog.ALL["dura_pools"].since

@@ -33,7 +33,7 @@ class StoreFile:
     path: str
     """The file's path, or the address without its password."""
     origin: str
-    """`dura` if the store has this release's format. For an older format, it is `2.x` or `1.3.0`."""
+    """`dura` if the store has this release's format. For an older format, it is `3.x`, `2.x` or `1.3.0`."""
     size: int
     """The size of the database in bytes. On PostgreSQL, it is the size of the store's tables and indexes."""
     wal_size: int

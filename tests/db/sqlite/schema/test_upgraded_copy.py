@@ -85,13 +85,14 @@ def test_the_monitor_says_so_and_leaves_no_file(
     assert [each.name for each in old.parent.iterdir()] == [old.name]
 
 
-def test_a_file_of_the_last_release_is_unchanged_and_read_only(tmp_path: Path) -> None:
-    restore("store-2.13.0", path := tmp_path / "old.db")
+@pytest.mark.parametrize("release", ["2.13.0", "3.0.0"])
+def test_a_file_of_an_earlier_release_is_unchanged_and_read_only(tmp_path: Path, release: str) -> None:
+    restore(f"store-{release}", path := tmp_path / "old.db")
     before, operator = path.read_bytes(), Operator(str(path))
     with Monitor(path) as monitor:
         operator.snapshot = monitor.snapshot()
     assert operator.snapshot.counts
-    assert "dura 2.x: actions need `dura upgrade`" in str(file(operator.snapshot))
+    assert f"dura {release[0]}.x: actions need `dura upgrade`" in str(file(operator.snapshot))
     assert "dura upgrade" in str(operator.why_read_only)
     assert (list(tmp_path.iterdir()), path.read_bytes()) == ([path], before)
 
