@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from dura import Context, Dura, Limit, TaskFailed
+from dura.app.dry_run.check_deploy import replay_tasks
 from releases.stores.dumps import restore
 from store.migrations.old_rows import EARLIER, LATER, insert, upgraded
 from support.stores.stores import plain, rows
@@ -80,6 +81,30 @@ def test_a_waiting_job_fails_and_its_child_its_parent_and_its_limit_go_on(old):
             assert child.handle("child").result(60) == successor.handle("next").result(60) == "done"
             assert "has no `ctx`" in parent.handle("parent").result(60)
         assert engine.check() == ()
+
+
+@pytest.mark.parametrize("has_children", [False, True])
+def test_a_job_that_has_read_a_result_fails_only_if_it_would_repeat_children(old, has_children):
+    add_live_task(old, "job", "pending", run={"available_at": EARLIER})
+    result = {"checkpoint_name": "result of other", "kind": "result", "state": "1", "updated_at": EARLIER}
+    insert(old, "checkpoints", task_id="job", owner_run_id="job-1", **result)
+    if has_children:
+        add_live_task(
+            old, "kid", "pending", run={"available_at": EARLIER}, parent_id="job", parent_step="kid"
+        )
+    with upgraded(old) as engine:
+        assert engine.get_task("job").state == ("failed" if has_children else "pending")
+
+
+def test_a_dry_run_reports_the_jobs_that_the_upgrade_would_fail(old):
+    app = Dura(old)
+    before = replay_tasks(app, str(old))
+    add_live_task(old, "job", "sleeping", run=asleep("dura.ended:other"))
+    add_wait(old, "job", "other")
+    after = replay_tasks(app, str(old))
+    [finding] = [each for each in after.findings if each.task_name == "job"]
+    assert "would be failed by the upgrade" in finding.message
+    assert (after.unsafe, after.failed) == (before.unsafe + 1, before.failed)
 
 
 def test_a_schedule_gets_its_default(old):

@@ -49,7 +49,14 @@ from dura.store.operators.action_preview import plan_again, plan_requeue
 from dura.store.operators.outcomes_to_forget import Past, Rewind
 from dura.store.operators.task_with_run import read_tasks
 from dura.store.steps.failure_reasons import handled_in
-from dura.store.steps.task_position import FirstPatch, Position, first_patches, follows, read_position
+from dura.store.steps.task_position import (
+    FirstPatch,
+    Position,
+    failed_by_upgrade,
+    first_patches,
+    follows,
+    read_position,
+)
 from dura.store.undo import undo_question
 from dura.values.codecs.classes import reread
 from dura.values.codecs.codec import as_new
@@ -112,6 +119,10 @@ def replay_tasks(
     names = [check_text(each, "a name in allow") for each in ([allow] if isinstance(allow, str) else allow)]
     with closing(read_only_engine(store, clock)) as engine, reading_only(app, engine):
         survey = Survey(app, engine, Allowed(names))
+        is_whole_upgrade = task is None and not filter and needs_upgrade(engine)
+        doomed = engine.database.read(failed_by_upgrade) if is_whole_upgrade else []
+        for task_id, name in doomed:
+            survey.findings.add(task_id, name, [Observation(FindingKind.UNFIT, case="upgrade")])
         if task is not None:
             with closing(Runner(app, engine)) as runner:
                 position = survey.position_of(task)
@@ -126,7 +137,8 @@ def replay_tasks(
                         progress(done, len(ids))
         report = replace(survey.report(redaction, is_command=is_command), needs_upgrade=needs_upgrade(engine))
         if task is None and not filter:
-            report = replace(report, failed=engine.task_counts_by_state().get(State.FAILED, 0))
+            failed = engine.task_counts_by_state().get(State.FAILED, 0)
+            report = replace(report, failed=failed - len(doomed))
         return report
 
 

@@ -87,6 +87,16 @@ class Position:
         return reason if isinstance(reason, dict) else {}
 
 
+def failed_by_upgrade(connection: Connection) -> list[tuple[str, str]]:
+    """Return the id and name of each task that a migration has failed in the upgraded copy of an older store."""
+    return connection.execute(
+        """
+        SELECT t.task_id, t.task_name FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'failed' AND json_valid(r.failure_reason) AND json_extract(r.failure_reason, '$.by_upgrade')
+        """
+    ).fetchall()
+
+
 def read_position(connection: Connection, task_id: str) -> Position | None:
     """Read a task in the caller's read transaction. Returns None if it does not exist."""
     row = connection.execute(

@@ -9,11 +9,12 @@ SELECT t.task_id, t.last_attempt_run AS run_id, t.queue, t.task_name, t.state, t
 FROM tasks t WHERE t.terminal_at IS NULL AND t.undoes = 0 AND t.ending IS NULL AND t.first_started_at IS NOT NULL AND (
     EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.kind = 'task')
     OR EXISTS (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND (
-        c.awaited = 1 OR (c.kind IN ('result', 'failed_result') AND t.copied_from IS NULL))));
+        c.awaited = 1 OR (c.kind IN ('result', 'failed_result') AND t.copied_from IS NULL
+                          AND EXISTS (SELECT 1 FROM tasks child WHERE child.parent_id = t.task_id)))));
 
 UPDATE tasks SET state = 'failed', terminal_at = j.failed_at, has_place = NULL FROM dura_waiting_jobs j WHERE tasks.task_id = j.task_id;
 UPDATE runs SET state = 'failed', failed_at = j.failed_at, claim_expires_at = NULL, sleep_cause = NULL, wake_event = NULL,
-    failure_reason = '{"type":"InvalidRunState","class":"dura.errors.InvalidRunState","message":"' || j.message || '","final":true}',
+    failure_reason = '{"type":"InvalidRunState","class":"dura.errors.InvalidRunState","message":"' || j.message || '","final":true,"by_upgrade":true}',
     error_type = 'InvalidRunState', uses_attempt = 1, is_final = 1, gave_up = 0
 FROM dura_waiting_jobs j WHERE runs.run_id = j.run_id;
 DELETE FROM waits WHERE task_id IN (SELECT task_id FROM dura_waiting_jobs);
