@@ -92,6 +92,7 @@ class EmitDialog(ActionDialog):
         return name, self._names, self._preview, self._field, self._from, self.error
 
     def on_mount(self) -> None:
+        self.watch(self.box, "scroll_y", self.draw_keys, init=False)
         if self._event_name:
             self.set_focus(self._editor, scroll_visible=False)
 
@@ -113,10 +114,14 @@ class EmitDialog(ActionDialog):
         """Warn that an event is final. Name the events again if a long payload has pushed them out of sight."""
         final = [cell("▲ An event cannot be changed once it is emitted.", "yellow")] if self.targets else []
         notes = super().notes() or final
-        if not (self.found and self.box.max_scroll_y and self.focused is None):
+        if not (self.found and self.box.scroll_y and self.focused is None):
             return notes
-        named = [*self._race, *self._named] if self.selection else self._emits([self._event_name])
-        return [*named, *notes]
+        if self.selection is None:
+            return [*self._emits([self._event_name]), *notes]
+        # The warning begins in the second line of the facts, and the events are their last line.
+        race = self._race if self.box.scroll_y > 1 else []
+        named = self._named if self.box.scroll_y >= self._facts.size.height else []
+        return [*race, *named, *notes]
 
     @cached_property
     def _named(self) -> list[Cell]:
