@@ -65,6 +65,16 @@ async def test_the_cursor_starts_on_the_unfinished_step_which_folds_and_unfolds(
         await says(pilot, "↻ receipt ▾", "◆ woken", "✗ attempt 3", "← fold")
 
 
+@pytest.mark.parametrize(("finished", "now"), [("pack", "● ship"), ("ship", "● after ship")])
+def test_a_declared_step_that_was_skipped_is_not_running(engine, clock, finished, now):
+    task_id = engine.spawn_task(name="order", params=None, steps=["wrap", "pack", "ship"]).task_id
+    claim(engine)
+    engine.checkpoint(task_id=task_id, step_name=finished, fn=int)
+    rows = rows_of(engine, clock, task_id)
+    assert [name for name, row in rows.items() if row.is_live] == [now]
+    assert "· wrap" in rows
+
+
 def test_a_handler_of_the_plain_engine_has_its_wait_its_failures_and_its_takeover(engine, clock):
     task_id = waterfalls.of_plain_engine(engine, clock)
     assert bars(engine, clock, task_id, 29, with_parts=True) == [
