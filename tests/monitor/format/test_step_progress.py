@@ -28,10 +28,16 @@ def header(detail: TaskDetail) -> str:
 
 
 @pytest.mark.parametrize(
-    ("finished", "unfinished"), [("abcd", "ef"), ("acde", "bf"), ("dcba", "ef"), ("abxy", "cdef")]
+    ("finished", "unfinished", "current"),
+    [("abcd", "ef", "e"), ("acde", "bf", "f"), ("dcba", "ef", "e"), ("abxy", "cdef", "c")],
 )
 def test_steps_whose_results_are_not_loaded_count_as_finished(
-    path: Address, engine: DurableEngine, monkeypatch: pytest.MonkeyPatch, finished: str, unfinished: str
+    path: Address,
+    engine: DurableEngine,
+    monkeypatch: pytest.MonkeyPatch,
+    finished: str,
+    unfinished: str,
+    current: str,
 ) -> None:
     monkeypatch.setattr("dura.monitor.task.read_detail._MAX_STEPS", 2)
     engine.spawn_task(name="import_prices", params=None, steps=list("abcdef"))
@@ -40,11 +46,12 @@ def test_steps_whose_results_are_not_loaded_count_as_finished(
     for step in finished:
         engine.checkpoint(task_id=task.task_id, step_name=step, fn=str)
     detail = read(path, task.task_id)
-    assert plain(step_under_way(detail)) == f"in step {unfinished[0]}"
+    assert plain(step_under_way(detail)) == f"in step {current}"
     assert detail.task.enqueued_at is not None
     assert [fact.step for fact in page_facts(detail, detail.task.enqueued_at) if fact.step] == [
         *finished[-2:],
-        *unfinished,
+        current,
+        *unfinished.replace(current, ""),
     ]
     engine.fail_run(run_id=task.run_id, reason={"type": "OSError", "message": "no route"})
     assert givable_steps(read(path, task.task_id)) == [unfinished[0]]
