@@ -473,10 +473,6 @@ class OpenStore:
         self.feed.freeze(True)
         self._pause_or_resume_health_check()
 
-    def come_back(self) -> None:
-        """Resume reading when the user switches back to this store, unless the user had frozen its screen."""
-        self.feed.freeze(self.frozen)
-
     def freeze(self, frozen: bool) -> None:
         """Freeze or unfreeze this store's screen. A frozen screen gets no periodic updates."""
         self.frozen = frozen

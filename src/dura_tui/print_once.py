@@ -108,8 +108,7 @@ def print_lists(snapshot: Snapshot, view: str | None = None, alerts: Sequence[Pr
             lines += judged[1:]
         else:
             lines = judged + lines
-    for line in lines:
-        page.line(*line)
+    page.lines(lines)
     if lines:
         page.line()
     page.facts(summary(snapshot))

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from itertools import groupby
+from itertools import batched, groupby
 from typing import Final
 
 from dura.actions.action import Action, Outcome, Request, Status, Target, as_json
@@ -202,12 +202,12 @@ def commands(
     audit = [f"--reason={reason}"] if reason else []
     if actor is not None:
         audit.append(f"--actor={actor}")
-    groups: list[list[Request]] = []
+    groups: list[tuple[Request, ...]] = []
     try:
         for _, group in groupby(requests, key=lambda each: (each.name, each.command()[1])):
             alike = list(group)
             most = 1 if alike[0].action.usage is None else _MAX_RUN_IDS
-            groups += [alike[start : start + most] for start in range(0, len(alike), most)]
+            groups += batched(alike, most, strict=False)
         return "\n".join(line for group in groups for line in _lines(group, path, audit))
     except ValueError:
         return None

@@ -216,11 +216,11 @@ _INVOICES: Final = 20
 _LABELS: Final = 14
 
 
+@dataclass(eq=False)
 class CatchingUpClock:
     """A clock that runs behind the system clock by a delay, which `advance` reduces until it is zero."""
 
-    def __init__(self, behind: timedelta) -> None:
-        self.behind = behind
+    behind: timedelta
 
     def __call__(self) -> datetime:
         return system_clock() - self.behind

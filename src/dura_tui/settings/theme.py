@@ -166,9 +166,7 @@ _COLOURLESS: Final = Colourless()
 _SIXTEEN: Final = Sixteen()
 
 
-@lru_cache
-def _recolouring(palette: TerminalTheme) -> LineFilter:
-    return ANSIToTruecolor(palette)
+_recolouring: Final = lru_cache(ANSIToTruecolor)
 
 
 class ThemedApp(App[None]):

@@ -12,6 +12,7 @@ appear later. A task that was taken out of the selection stays out even if it ge
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import batched
 from typing import Any, Final
 
 from dura.base.states import LIVE, State
@@ -47,7 +48,7 @@ def marked(noun: str, found: Iterable[Target | None]) -> Selection | None:
         return with_asking(together(title, groups[0].noun, groups), targets)
     if any(target.task_id is None for target in targets):
         return Selection(title, noun, lambda want, _: want, lambda _, __: Found(tuple(targets)))
-    parts = [tuple(targets[start : start + PART]) for start in range(0, len(targets), PART)]
+    parts = batched(targets, PART, strict=False)
     return with_asking(together(title, noun, [_unchanged(title, noun, part) for part in parts]), targets)
 
 

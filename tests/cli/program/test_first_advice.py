@@ -51,7 +51,7 @@ def served(monkeypatch):
     """The modules of the applications that `dura worker` would have run until Ctrl-C."""
     modules = []
     monkeypatch.setattr(Dura, "run", lambda app, *_, **__: modules.append(app.module))
-    monkeypatch.setattr("dura.cli.commands.worker._set_up_logging", lambda: None)
+    monkeypatch.setattr("dura.cli.commands.worker.log_to_stderr", lambda: None)
     return modules
 
 

@@ -228,7 +228,7 @@ def test_reloading_without_watchfiles_says_what_to_install(
 ) -> None:
     monkeypatch.setitem(sys.modules, "watchfiles", None)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    monkeypatch.setattr("dura.cli.commands.worker._set_up_logging", lambda: None)
+    monkeypatch.setattr("dura.cli.commands.worker.log_to_stderr", lambda: None)
     assert main(["worker", "shop", "--reload"]) == 2
     assert "pip install watchfiles" in " ".join(capsys.readouterr().err.split())
 

@@ -306,7 +306,7 @@ def upgrade(args: Namespace) -> Exit:
         if request.has_backup:
             os.remove(args.backup)  # Nothing has changed, and the same command must work again.
         raise
-    try:
+    with closing(engine):
         report = engine.upgrade_report
         if not args.json:
             if args.backup is not None:
@@ -317,8 +317,6 @@ def upgrade(args: Namespace) -> Exit:
         if args.compact:
             with progress(f"compacting {args.path}"):
                 sizes = engine.compact()
-    finally:
-        engine.close()
     if args.json:
         compacted = None if sizes is None else {"size_before": sizes[0], "size_after": sizes[1]}
         say_json({"path": args.path, "report": list(report), "compacted": compacted, "backup": args.backup})

@@ -61,7 +61,7 @@ def countdown(due: datetime | None, now: datetime) -> str:
         return NOTHING
     left = (due - now).total_seconds()
     if left > 0:
-        return duration(float(-int(-left // 1)))
+        return duration(float(ceil(left)))
     late = int(-left)
     return f"overdue {_largest_unit(late)}" if late else "now"
 

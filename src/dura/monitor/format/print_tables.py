@@ -61,6 +61,10 @@ class Page:
         text.rstrip()
         self._print(text, wrap=not self.piped)
 
+    def lines(self, cells: Iterable[Cell]) -> None:
+        for pieces in cells:
+            self.line(*pieces)
+
     def heading(self, title: str, remark: str = "") -> None:
         """Begin a part of the page, after an empty line if it is not the first."""
         if self._begun:

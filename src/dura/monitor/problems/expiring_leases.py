@@ -5,12 +5,12 @@ Any other lease is renewed only by a finished step or by `extend_claim`. The sto
 ends, but not when it began, so `LeaseWatch` works that out, or else guesses it.
 """
 
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from dura.base.grouping import grouped
 from dura.base.text.display import printable
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
@@ -183,12 +183,13 @@ def expiring_leases(snapshot: Snapshot, now: datetime, severity: Severity) -> It
     The problem describes the lease that ends first among the tasks of that name.
     """
     gone = {worker.worker_id for worker in snapshot.workers if worker.presence == "gone"}
-    by_name: defaultdict[str, list[Lease]] = defaultdict(list)
-    for lease in snapshot.endangered:
-        # Skip dead workers and leases that expired a while ago, because `holdups` reports those.
-        if lease.worker_id not in gone and seconds_since(lease.expires_at, snapshot.taken_at) < LATE_SECONDS:
-            by_name[lease.name].append(lease)
-    for name, (first, *others) in by_name.items():
+    # Skip dead workers and leases that expired a while ago, because `holdups` reports those.
+    expiring = (
+        lease
+        for lease in snapshot.endangered
+        if lease.worker_id not in gone and seconds_since(lease.expires_at, snapshot.taken_at) < LATE_SECONDS
+    )
+    for name, (first, *others) in grouped(expiring, lambda lease: lease.name).items():
         sentence = f"lost its lease {ago(first.expires_at, now)} ago"
         if seconds_since(first.expires_at, now) < 0:
             sentence = f"loses its lease in {countdown(first.expires_at, now)}"
@@ -220,11 +221,8 @@ def with_stale_runs(found: list[Problem], snapshot: Snapshot) -> list[Problem]:
     While a task outlasts its lease, the advice to add workers is replaced, since they would run that task
     again.
     """
-    by_name: defaultdict[str, list[tuple[str, StaleRun]]] = defaultdict(list)
-    for worker in snapshot.workers:
-        if worker.stale and worker.stale.was_taken:
-            by_name[worker.stale.name].append((worker.worker_id, worker.stale))
-    stale = [_problem(runs, snapshot) for runs in by_name.values()]
+    taken = ((each.worker_id, each.stale) for each in snapshot.workers if each.stale and each.stale.was_taken)
+    stale = [_problem(runs, snapshot) for runs in grouped(taken, lambda each: each[1].name).values()]
     if cause := next((each for each in stale if each.actions), None):
         instead = f"make sure that {cause.label} does not run longer than its lease"
         found = [replace(each, advice=each.advice.replace(MORE_WORKERS, instead)) for each in found]

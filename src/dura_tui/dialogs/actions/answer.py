@@ -57,6 +57,7 @@ class AnswerDialog(ActionDialog):
     """Shows a task's question, and reads the answer in the input that suits the question's form."""
 
     note = _NEEDS_YOU
+    worth_keeping = True
 
     def fields(self) -> Sequence[Widget]:
         [target] = self.targets
@@ -100,10 +101,6 @@ class AnswerDialog(ActionDialog):
 
     def planned(self, target: Target) -> None:
         """Show no plan, even if the answer to the task's own question happens to be `again`."""
-
-    @property
-    def worth_keeping(self) -> bool:
-        return True
 
     @property
     def scrolled(self) -> VerticalScroll:

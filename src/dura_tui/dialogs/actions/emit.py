@@ -57,6 +57,7 @@ class EmitDialog(ActionDialog):
         Binding("ctrl+f", "force", show=False, priority=True),
     ]
 
+    says = "Emits {}, and wakes every task that waits for one"
     _event_name = ""
     """The event's name. For many events, this is the first name if all share a prefix, and otherwise ""."""
     _awaited: Sequence[str] = ()
@@ -95,10 +96,6 @@ class EmitDialog(ActionDialog):
         self.watch(self.box, "scroll_y", self.draw_keys, init=False)
         if self._event_name:
             self.set_focus(self._editor, scroll_visible=False)
-
-    @property
-    def says(self) -> str:
-        return "Emits {}, and wakes every task that waits for one"
 
     def sentence(self) -> Cell:
         """Leave the sentence out for one event, whose dialog names the tasks that wake."""

@@ -45,6 +45,8 @@ _PATIENCE: Final = 2
 class DeleteDialog(ActionDialog):
     """Confirms the deletion of one state key or of many."""
 
+    worth_keeping = True
+    """The dialog stays open after a refusal, because confirming again may succeed."""
     _present: StateRow | None = None
     """The key's current value; None if it was deleted."""
     _read = False
@@ -84,11 +86,6 @@ class DeleteDialog(ActionDialog):
         """Handle the action's outcome, and count a refusal that was caused by a changed value."""
         self._refusals += outcome.status is Status.SKIPPED
         super().ended(outcome)
-
-    @property
-    def worth_keeping(self) -> bool:
-        """Always True: the dialog stays open after a refusal, because confirming again may succeed."""
-        return True
 
 
 class EditDialog(DeleteDialog):
