@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Final
 lazy from difflib import get_close_matches
 lazy from importlib.metadata import PackageNotFoundError, version
-lazy from importlib.resources import files
 
 from dura.base.store_address import without_password
 from dura.base.system.files.std_streams import prepare_streams
@@ -121,9 +120,9 @@ def _version() -> str:
 
 def _where_to_read() -> str:
     """Return the end of `dura --help`, which names the manual's folder. A frozen program has none, and gets ""."""
-    package = files("dura")
+    package = Path(__file__).parents[1]  # Importing `importlib.resources` would take a fifth of the time.
     folders = [package / "docs"]
-    if isinstance(package, Path) and package.parent.name == "src":
+    if package.parent.name == "src":
         folders.append(package.parents[1] / "docs")  # A checkout has the pages beside `src`.
     for folder in folders:
         if (folder / "index.md").is_file():
