@@ -7,7 +7,8 @@ from support.processes.scheduling import scheduled
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.button import LIT
-from tui.support.harness import go_to, running, says, table, until
+from tui.support.harness import go_to, running, says, table, text, until, view
+from tui.support.settling import settled
 
 pytestmark = pytest.mark.server_screen
 
@@ -37,6 +38,20 @@ async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
         await pilot.press("enter")
         await says(pilot, "schedule:nightly@")
         await until(pilot, lambda: len(table(pilot).keys) == 1)
+
+
+async def test_a_list_whose_rows_arrive_before_its_layout_is_drawn_again(path, engine, clock):
+    scheduled(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "h", "nightly")
+        await says(pilot, "0 2 * * * Europe/Berlin")
+        schedules, before = view(pilot), text(pilot).splitlines()[2:-2]
+        schedules.display = False
+        await until(pilot, lambda: not schedules.size.width)
+        schedules.draw(clock())
+        schedules.display = True
+        await settled(pilot.app)
+        assert text(pilot).splitlines()[2:-2] == before
 
 
 async def test_the_filter_finds_an_added_schedule_beyond_those_that_are_listed(
