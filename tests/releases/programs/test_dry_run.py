@@ -115,9 +115,6 @@ def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
     address, world = put(release, path, server), World.load(store_of(release, server))
     before, cases = content(path), {name: case for name, case in CASES.items() if name in world.ids}
     [(unfinished,)] = rows(path, "SELECT count(*) FROM tasks WHERE terminal_at IS NULL")
-    unfinished -= sum(
-        name.endswith("waiting_without_a_context") for name in cases
-    )  # The upgrade fails these.
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setitem(sys.modules, "recorded", module := ModuleType("recorded"))
     world.ledger.clear()
@@ -138,6 +135,8 @@ def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
         (each["task_name"], each["kind"]) for each in found["findings"] if each["judgement"] != "safe"
     } == {
         ("handler", "unknown_name"),  # These tasks of the engine are not the application's.
+        # The upgrade would fail these.
+        *((name, "unfit") for name in cases if name.endswith("waiting_without_a_context")),
         *(
             (name, kind)
             for case, kind in NOT_SAFE.items()

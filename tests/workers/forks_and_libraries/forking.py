@@ -197,7 +197,7 @@ def closing(path: str) -> None:
     slow = Slow()
     engine = DurableEngine(path, synchronous="NORMAL")
     together(partial(engine.has_state, "n"))
-    slow.fork_while(partial(engine.has_state, "n"))
+    slow.fork_while(engine.close)
     engine.close()
 
 
