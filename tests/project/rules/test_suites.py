@@ -50,6 +50,13 @@ def test_the_slow_repeats_run_on_a_server_before_a_release():
     assert {belongs(TESTS / name, "server-rest") for name in SLOW_REPEATS} == {True}
 
 
+def test_the_files_that_wait_for_a_release_exist_and_are_not_in_the_core():
+    listed = re.findall(
+        r"(?m)^tests/(\S+)", (TESTS / "support/runner/before_a_release.txt").read_text("utf-8")
+    )
+    assert {belongs(TESTS / name, "rest") for name in listed} == {True}
+
+
 def test_no_single_test_has_a_mark_that_counts_only_for_files() -> None:
     decorator = re.compile(r"^ *@pytest\.mark\.(core|search|server_screen)\b", re.MULTILINE)
     assert [file for file in TESTS.rglob("test_*.py") if decorator.search(file.read_text("utf-8"))] == []

@@ -3,12 +3,13 @@
 #
 #     sample   the core, and one in ONE_IN of the other tests, chosen by COMMIT
 #     ci       the suites that CI runs after the core
-#     rest     what `ci` leaves out: the core, the other files on servers, and the types on other systems
+#     rest     what `ci` leaves out: the core, the longest searches, the other files on servers, and the types on other systems
 #
 # Root runs the suites as the user `nobody`, and only the tests with the mark `root` itself.
 set -eu
 scope=$1
 runner=tests/support/runner
+longest=$(grep ^tests/ $runner/before_a_release.txt)
 
 # Many tests wait for processes, leases or the disk, and one suite alone leaves the cores idle then. The longest begin first.
 suites() {
@@ -24,9 +25,12 @@ suites() {
         ;;
     ci)
         set -- test-rest test-postgres test-hosted test-borrowed test-oldest-sentry test-compat \
-            TEST_PROCESSES=3 SERVER_PART=--suite=server-ci
+            TEST_PROCESSES=3 SERVER_PART=--suite=server-ci FILE_PART="$(printf -- '--ignore=%s ' $longest)"
         ;;
-    rest) set -- test-postgres test-hosted test TEST_PROCESSES=3 SERVER_PART=--suite=server-rest ;;
+    rest)
+        set -- test-postgres test-rest test-hosted test \
+            TEST_PROCESSES=3 SERVER_PART=--suite=server-rest FILE_PART="$(printf '%s ' $longest)"
+        ;;
     esac
     $runner/leaving_no_files.sh make -k -j2 "$@"
 }
