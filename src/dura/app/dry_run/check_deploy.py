@@ -119,8 +119,8 @@ def replay_tasks(
     names = [check_text(each, "a name in allow") for each in ([allow] if isinstance(allow, str) else allow)]
     with closing(read_only_engine(store, clock)) as engine, reading_only(app, engine):
         survey = Survey(app, engine, Allowed(names))
-        is_whole_upgrade = task is None and not filter and needs_upgrade(engine)
-        doomed = engine.database.read(failed_by_upgrade) if is_whole_upgrade else []
+        is_whole_store, is_outdated = task is None and not filter, needs_upgrade(engine)
+        doomed = engine.database.read(failed_by_upgrade) if is_whole_store and is_outdated else []
         for task_id, name in doomed:
             survey.findings.add(task_id, name, [Observation(FindingKind.UNFIT, case="upgrade")])
         if task is not None:
@@ -135,8 +135,8 @@ def replay_tasks(
                     survey.add(task_id, watchdog.observe)
                     if progress is not None:
                         progress(done, len(ids))
-        report = replace(survey.report(redaction, is_command=is_command), needs_upgrade=needs_upgrade(engine))
-        if task is None and not filter:
+        report = replace(survey.report(redaction, is_command=is_command), needs_upgrade=is_outdated)
+        if is_whole_store:
             failed = engine.task_counts_by_state().get(State.FAILED, 0)
             report = replace(report, failed=failed - len(doomed))
         return report

@@ -49,7 +49,7 @@ def respawned(
         keeps_id: Whether the task itself repeats them, and not a copy or a replacement.
     """
     # A step's spawns are stored before its outcome, so they may be kept although the step runs again.
-    # Those outside of any step are the spawns of a task without a context, which always starts from the top.
+    # A spawn outside of any step belongs to a task without a context, which always starts from the top.
     sql = "SELECT checkpoint_name, in_step FROM checkpoints WHERE task_id = ? AND kind = ?"
     in_steps = connection.execute(sql, (task_id, OutcomeKind.STEP_SPAWN)).fetchall()
     calls = set(repeated)
