@@ -45,7 +45,7 @@ def test_foreign_context_gets_duras_with_a_warning(app: Dura, caplog: pytest.Log
         return type(context).__module__
 
     task: Any = app.task(rounded)
-    assert "has the type decimal.Context, and dura passes it the task's context" in caplog.text
+    assert "has the type decimal.Context, which is not dura's context class" in caplog.text
     assert task.spawn().result() == dura.Context.__module__
 
 
@@ -77,7 +77,7 @@ def test_wrapper_without_a_context_may_run_its_own_event_loop(app: Dura) -> None
 def test_wrapper_of_an_ordinary_function_cannot_take_an_async_context(app: Dura) -> None:
     def send(ctx: AsyncContext) -> None: ...
 
-    with pytest.raises(InvalidValue, match="must be a Context"):
+    with pytest.raises(InvalidValue, match="must be Context"):
         app.task(logged(send))
 
 

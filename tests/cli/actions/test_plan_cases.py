@@ -103,7 +103,7 @@ def test_a_requeue_waits_for_a_child_of_a_step_that_is_still_being_cancelled(
     sandbox.drain()
     early = requeue(app, task)
     assert early.status is not Status.DONE
-    assert early.text.endswith("Wait until it has ended.")
+    assert early.text.endswith("Wait until that descendant has ended.")
     app.engine.resume_queue("mail")
     sandbox.drain()
     requeue(app, task)

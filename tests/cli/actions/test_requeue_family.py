@@ -208,7 +208,7 @@ def test_a_child_with_steps_left_to_undo_is_named_and_the_advice_works(shop: Sho
     refused = shop.requeue(parent.task_id)
     child = shop.ids("failed")[1]
     assert refused.status is Status.REFUSED
-    assert f"task {child}, which still has undo steps to run" in refused.text
+    assert f"task {child}, a descendant that still has undo steps to run" in refused.text
     shop.requeue(child)
     shop.requeue(parent.task_id)
     assert parent.status() == "completed"

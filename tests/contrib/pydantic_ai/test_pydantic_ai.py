@@ -583,9 +583,9 @@ def test_what_cannot_be_durable_is_refused(app: Dura, sandbox: Sandbox) -> None:
 
     refusals = {
         "Make the task async": ordinary.spawn(),
-        "between the steps": wrong.spawn("in a step"),
+        "outside of any step": wrong.spawn("in a step"),
         "at runtime": wrong.spawn("late tools"),
-        r"Give the agent Durability\(\)": wrong.spawn("careless"),
+        r"must have Durability\(\)": wrong.spawn("careless"),
     }
     sandbox.advance(hours=1)
     for advice, handle in refusals.items():

@@ -156,8 +156,9 @@ class Children[R]:
         # A replay that collects undo steps cannot wait for corrected code, and has to get past changed items.
         if len(pairs) < len(earlier) and not (self._task._options.by_position or run.replay.collects_undos):  # noqa: SLF001
             raise Unfit(
-                f"the items of step {step!r} have changed since its tasks were spawned. {advice} If they are the "
-                "same jobs, in the same order, pass `task.options(by_position=True)`."
+                f"the items of step {step!r} have changed since its tasks were spawned. {advice} If the "
+                "changed items still describe the same jobs, in the same order, pass "
+                "`task.options(by_position=True)`."
             )
         changed = [index for index in range(len(items)) if index not in pairs]
         pairs |= zip(changed, sorted(set(range(len(earlier))).difference(pairs.values())), strict=False)

@@ -150,7 +150,9 @@ class Reader:
     def __iter__(self) -> Iterator[Item[Any]]:
         if self._follows and self._app.engine.database.in_transaction():
             raise TransactionError(
-                f"task {self._task_id} cannot publish while this transaction is open. Read its stream after the block."
+                f"waiting for the stream of task {self._task_id} inside a transaction could hang, because "
+                "the task cannot publish while this transaction is open. Read the stream after the "
+                "transaction has ended."
             )
         while not self._is_over:
             changed = self._app.endings.future(self._task_id, self._read_to) if self._follows else None
@@ -249,8 +251,9 @@ class Reader:
         )
         if page.dropped > self._read_to:
             raise ItemsDropped(
-                f"task {self._task_id} keeps only its latest items, and has dropped those up to number "
-                f"{page.dropped} before they were read. To continue with the others, pass after={page.dropped}.",
+                f"task {self._task_id} keeps only its latest stream items, and has dropped those up to "
+                f"number {page.dropped} before they were read. To read the remaining items, pass "
+                f"after={page.dropped}.",
                 page.dropped,
             )
         items: list[Item[Any]] = []

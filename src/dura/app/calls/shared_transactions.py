@@ -413,8 +413,9 @@ def as_step(run: Execution, step: StepCall) -> StepCall:
     """
     if returns_coroutine(step.fn) or step.timeout is not None:
         raise InvalidValue(
-            f"step {step.name!r} holds the write lock until its function returns, so it cannot be async or "
-            "have a timeout. Move slow work into a separate step before it."
+            f"step {step.name!r} is a transaction, so it cannot be async or have a timeout: it holds the "
+            "write lock until its function returns. Move slow work into a separate step before the "
+            "transaction."
         )
     if step.is_once:
         raise InvalidValue(

@@ -45,8 +45,8 @@ def kind_of(fn: Callable[..., Any]) -> tuple[bool, bool]:
         is_async = inspect.iscoroutinefunction(fn)
     if context != _CONTEXTS[is_async]:
         raise InvalidValue(
-            f"{_name(fn)} is {'an async' if is_async else 'an ordinary'} function, so its first parameter must be a "
-            f"{_CONTEXTS[is_async]}, not a {context}"
+            f"{_name(fn)} is {'an async' if is_async else 'a synchronous'} function, so the type of its "
+            f"first parameter must be {_CONTEXTS[is_async]}, not {context}"
         )
     return True, is_async
 
@@ -134,9 +134,9 @@ def _context_of(fn: Callable[..., Any], *, is_async: bool) -> str | None:
         return None
     if bases and found.__name__ in _CONTEXTS and not getattr(found, "_is_protocol", False):
         logger.warning(
-            "the parameter %s of %s has the type %s.%s, and dura passes it the task's context because of "
-            "that type's name. Import %s from dura, or move the parameter to another position if it is an "
-            "argument.",
+            "the parameter %s of %s has the type %s.%s, which is not dura's context class but has the same "
+            "name, so dura passes the task's context in this parameter. If you want the context, import %s "
+            "from dura. Otherwise, do not make this the first parameter.",
             first.name,
             _name(fn),
             found.__module__,

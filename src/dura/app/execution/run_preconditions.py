@@ -555,8 +555,8 @@ def _pause_for_newer(run: Execution, now: str) -> float:
     task, progress = run.claim.task, len(run.replay.history.outcomes)
     if (before := _left_since.get(task.run_id)) is None:
         logger.info(
-            "%s: task %s returns to the queue for a worker with newer code, because it has already taken "
-            "the new branch of `ctx.patched`",
+            "%s: task %s has already taken the new branch of a `ctx.patched`, and this worker has older "
+            "code. The task returns to the queue for a worker with newer code.",
             *(task.name, task.task_id),
         )
         if len(_left_since) >= _MAX_REMEMBERED_RUNS:

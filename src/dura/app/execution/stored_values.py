@@ -33,7 +33,7 @@ def stop_at_need(run: Execution, name: str) -> NoReturn:
         run.policy.note_need(name)
     if run.replay.ending is None or run.replay.collects_undos:
         raise Stop
-    raise GiveUp(f"the undo step needs the result of {name!r}, which this task never ran")
+    raise GiveUp(f"the undo step needs the result of step {name!r}, but the task never ran that step")
 
 
 def reread_value[R](

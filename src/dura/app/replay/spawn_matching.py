@@ -347,8 +347,9 @@ class SpawnMatcher:
             if isinstance(call, Spawn) and earlier is not None and earlier.kind != OutcomeKind.SPAWN:
                 self._begin(step)
                 raise Unfit(
-                    f"the stored result of step {step!r} is not a spawned task. Spawn the task with a key, or in "
-                    "a ctx.scope, so that its step gets another name."
+                    f"this spawn would be stored as step {step!r}, but a step of that name already has a "
+                    "result that is not a spawned task. Spawn the task with a key, or in a ctx.scope, so "
+                    "that the spawn gets another step name."
                 )
             if earlier is None and step not in self._names and step not in history.step_spawns:
                 if isinstance(call, Spawn):

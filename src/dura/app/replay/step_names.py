@@ -66,8 +66,8 @@ class StepNames:
         first = history.former_names.get(was or name, was or name)
         if self._key_names.setdefault(name, first) != first and was is not None:
             raise Unfit(
-                f"step {name!r} was renamed, so its key needs the former name too: "
-                f"ctx.step_key(Step({name!r}, was={was!r}))."
+                f"step {name!r} was renamed, and its idempotency key must stay the same. Pass the former "
+                f"name too: ctx.step_key(Step({name!r}, was={was!r}))."
             )
         return self._key_names[name]
 

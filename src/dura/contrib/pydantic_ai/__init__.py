@@ -387,8 +387,8 @@ class Approvals(AbstractCapability[Any]):
         if (durability := Durability.from_run_context(ctx)) is None or not durability.in_durable_context:
             raise InvalidValue(
                 f"tool {calls[0].tool_name!r} needs approval, but its agent cannot wait for an approval "
-                "here. Give the agent Durability(), and run it between the steps of an async task, or in "
-                "a tool with durable=False."
+                "here. The agent must have Durability(), and must run in an async task, outside of any "
+                "step. If a tool of another agent runs this agent, give that tool durable=False."
             )
         questions = [
             Question(

@@ -349,7 +349,10 @@ class _Dumper:
             stored["maxlen"] = value.maxlen
         if isinstance(value, defaultdict):
             if value.default_factory not in _FACTORIES:
-                raise _NotDataError("the function of a defaultdict cannot be stored")
+                raise _NotDataError(
+                    "a defaultdict can be stored only if its default_factory is list, dict, set, int, "
+                    "float or str"
+                )
             stored["factory"] = name_of(value.default_factory)
         if isinstance(value, set | frozenset):
             return stored | {"items": self.path(tuple(value))}

@@ -9,6 +9,6 @@ try:
     import psycopg  # noqa: F401
 except ImportError as error:
     raise StoreError(
-        f"a store on PostgreSQL needs psycopg 3, which cannot be imported ({error}). Install dura with its extra: "
-        'pip install ".[postgres]" in a checkout.'
+        f"a store on PostgreSQL needs psycopg 3, which cannot be imported ({error}). Install dura's "
+        '`postgres` extra: run pip install ".[postgres]" in a checkout of dura.'
     ) from error

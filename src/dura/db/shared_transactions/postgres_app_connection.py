@@ -114,8 +114,8 @@ def require_open(path: str, tx: ServerTransaction | None, *, to_roll_back: bool)
     if status == TransactionStatus.INERROR and not to_roll_back:
         raise TransactionError(
             f"{path}: an earlier statement failed, so the transaction will be rolled back. Let that "
-            "error propagate, or execute SAVEPOINT before the statement, and ROLLBACK TO after its "
-            "error."
+            "statement's error propagate. If you need to continue after such an error, execute SAVEPOINT "
+            "before the statement, and ROLLBACK TO after its error."
         )
     if status not in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
         raise TransactionError(

@@ -73,8 +73,8 @@ def compact(connection: sqlite3.Connection, log: WriteAheadLog, timeout: float) 
         if error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_IOERR:
             raise StoreError(
                 f"the file cannot be compacted ({error}). Compacting needs a writable folder with enough "
-                "space for a temporary copy of the store. Set TMPDIR to such a folder. If there is one, "
-                "check the system log for a failing disk."
+                "space for a temporary copy of the store. Set TMPDIR to such a folder. If TMPDIR already "
+                "names one, check the system log for a failing disk."
             ) from error
         raise
     finally:

@@ -187,8 +187,9 @@ class Reader:
         problem = f"{self.path}: its write-ahead log {files.path}-wal cannot be opened in place"
         if files.database.size + files.log_size > _COPY_LIMIT:
             raise StoreError(
-                f"{problem}, and the store exceeds the limit of {_COPY_LIMIT:,} bytes for reading a "
-                "copy. Run `dura check` on it once with an account that can write to its folder.",
+                f"{problem}. dura would read a temporary copy instead, but the store exceeds the limit of "
+                f"{_COPY_LIMIT:,} bytes for that. Run `dura check` on the store once, as a user who can "
+                "write to its folder.",
                 path=self.path,
             )
         folder = mkdtemp(prefix="dura-reading-")
@@ -201,9 +202,9 @@ class Reader:
                 if store_files(self.path) != files:
                     raise _ChangedError from None  # The last writer removes the log as it closes.
                 raise StoreError(
-                    f"{problem}, and the store cannot be copied to {folder} ({error.strerror}). Check "
-                    "this user's permission for both files, and the free disk space in the folder for "
-                    "temporary files (TMPDIR).",
+                    f"{problem}, and the store cannot be copied to {folder} ({error.strerror}). Check that "
+                    "this user can read the store and its log, and that the folder for temporary files "
+                    "(TMPDIR) has enough free disk space.",
                     path=self.path,
                 ) from error
             if store_files(self.path) != files:

@@ -34,7 +34,7 @@ class Mark(NamedTuple):
         """Parse a stored mark. If it is damaged, this raises one of `UNREADABLE`."""
         mark = cls(**json.loads(stored))
         if mark.stage not in get_args(Stage):
-            raise ValueError("the store's record of how far `dura copy` has come has an unknown value")
+            raise ValueError("the stored progress of `dura copy` names an unknown stage")
         return mark
 
     @property

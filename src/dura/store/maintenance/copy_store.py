@@ -223,8 +223,8 @@ def abort(source: Backend) -> str | None:
         raise mark.refusal(source.path)
     if mark.stage == "moved":
         raise ActionRefused(
-            f"{source.path} has moved to {mark.other}, where its tasks may have run since then. To "
-            "move back, copy that store to a new path or URL."
+            f"{source.path} has already moved to {mark.other}, so the copy cannot be aborted: its tasks may "
+            f"have run since the move. To move back, copy {mark.other} to a new path or URL."
         )
     _write(source, mark, partial(set_mark, mark=None))
     return mark.other

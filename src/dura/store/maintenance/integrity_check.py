@@ -316,7 +316,7 @@ def _is_sound(connection: Connection, query: str, columns: Sequence[Column]) -> 
 def _read_all(column: Column, values: Sequence[Any]) -> None:
     """Raise one of the `UNREADABLE` errors if one of a column's values is damaged."""
     if not set(map(type, values)) <= ({column.type} if column.required else {column.type, NoneType}):
-        raise TypeError("a value has the wrong type")
+        raise TypeError(f"the store's column {column.path} is damaged: it holds a value of the wrong type")
     for read, _ in _readers(column):
         for value in set(values) - {None}:
             read(value)

@@ -316,16 +316,16 @@ def _check_children(root_id: str, needed: Sequence[Task], taken: Sequence[Task])
         if child.is_undoing:
             first = "Requeue that task first, and wait" if child.state in TERMINAL else "Wait"
             raise ActionRefused(
-                f"cannot requeue task {root_id}: it needs task {child.task_id}, which still has undo "
-                f"steps to run. {first} until it has ended."
+                f"cannot requeue task {root_id}: it needs task {child.task_id}, a descendant that still has "
+                f"undo steps to run. {first} until that descendant has ended."
             )
     for child in needed:
         if child.can_be_requeued and (ending := child.read_ending()) and ending.irreversible:
             raise ActionRefused(
-                f"cannot requeue task {root_id}: it needs task {child.task_id}, which would repeat "
-                f"the irreversible step {ending.irreversible[-1]!r}. Either finish the work by "
-                "hand or, if you want to repeat that step, first requeue task "
-                f"{child.task_id} with --from-scratch."
+                f"cannot requeue task {root_id}: it needs task {child.task_id}, a descendant that has "
+                "already run its undo steps. That descendant can only start over, which would repeat the "
+                f"irreversible step {ending.irreversible[-1]!r}. If that is acceptable, first requeue task "
+                f"{child.task_id} with --from-scratch. Otherwise, finish the work by hand."
             )
 
 

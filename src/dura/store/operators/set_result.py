@@ -420,7 +420,10 @@ def _fitted(step: _Step, value: Any, *, is_strict: bool) -> Any:
     be outdated, because the code has just rejected a value that matches it.
     """
     if step.wait == WaitKind.POLL and (value is None or value is False):
-        raise InvalidValue(f"step {step.name!r} is a poll, so its result cannot be null or false")
+        raise InvalidValue(
+            f"step {step.name!r} is a poll, so its result cannot be null or false: those values mean that "
+            "the poll must continue"
+        )
     if step.unfit is not None and step.unfit.form and (why := payload_objection([step.unfit.form], value)):
         raise InvalidValue(f"the value is not valid for step {step.name!r}: {why}")
     if step.form is None:

@@ -67,7 +67,7 @@ def _check_lease(tx: Transaction, run_id: str, seen: int) -> None:
     state, token = row
     what = f"it {other_claim(token, seen)}" if token != seen else "its worker no longer holds it"
     raise ActionRefused(
-        f"cannot extend the lease of run {run_id}: {what}, and it is {state}. Refresh and retry.",
+        f"cannot extend the lease of run {run_id}: {what}. The run is now {state}. Refresh and retry.",
         present=state,
         superseded=token != seen,
     )
@@ -95,8 +95,8 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
             what = _INSTEAD_OF_WAKING.get(kind, "waits in a step: `dura why` shows what it waits for")
         raise task.refused(
             "wake",
-            f"it {what}. Waking only shortens a start delay, a retry delay, or the delay after a worker "
-            "has put the task back without running it.",
+            f"it {what}. Waking is for a task that was spawned with a delay, waits for a retry, or has "
+            "found no worker with the code to run it.",
         )
     run = task.run
     step_attempts.make_due(tx, task_id)

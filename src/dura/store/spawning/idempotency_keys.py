@@ -168,7 +168,9 @@ def require_free(connection: Connection, task_id: str, name: str) -> None:
     for other, other_name, state in connection.execute(sql, (key,)).fetchall():
         passed = f"cannot requeue task {task_id}: its key {key!r} now belongs to task {other}"
         if other_name != name:
-            raise ActionRefused(f"{passed}, which is named {other_name!r}. Spawn a new task instead.")
+            raise ActionRefused(
+                f"{passed}, which has a different task name ({other_name!r}). Spawn a new task instead."
+            )
         if state not in TERMINAL:
             raise ActionRefused(
                 f"{passed}, which is {state}. Let that task do the work, or cancel it and wait until "

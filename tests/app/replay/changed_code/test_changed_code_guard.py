@@ -248,7 +248,7 @@ def test_a_renamed_map_waits_until_the_code_says_what_it_is(shop, options, count
 
 def test_a_map_refuses_the_other_options_of_a_step(shop):
     shop.start(
-        'with pytest.raises(InvalidValue, match="only the options was and new"):\n'
+        'with pytest.raises(InvalidValue, match="only the options `was` and `new`"):\n'
         '    await ctx.map(Step("labels", attempts=2), parcel, ["label"])'
     )
     assert shop.ends() == []

@@ -228,7 +228,7 @@ def test_what_is_wrong_is_refused_when_the_module_is_imported(app: Dura) -> None
         app.task(Sandbox.drain)
     with pytest.raises(InvalidValue, match="needs a type annotation: write `ctx: Context`"):
         app.task(name="untyped")(lambda ctx: None)
-    with pytest.raises(InvalidValue, match="must be a Context"):
+    with pytest.raises(InvalidValue, match="must be Context"):
 
         @app.task
         def wrong(ctx: AsyncContext) -> None: ...  # type: ignore[name-defined]  # noqa: F821

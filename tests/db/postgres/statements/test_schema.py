@@ -164,7 +164,7 @@ def test_readers_refuse_an_older_store_until_their_advice_is_followed(
             assert (done.code, "dura upgrade" in done.err) == (3, True)
         before_the_command = str(refused.value).split("`")[0]
         assert "install the release of dura that its workers use" in before_the_command
-        assert "stop its workers" in before_the_command
+        assert "stop all programs" in before_the_command
         _, *advice = shlex.split(str(refused.value).split("`")[1])
         assert "from version 7" in run_command(capsys, *advice).out
         assert monitor.snapshot().counts

@@ -114,7 +114,10 @@ class AsyncRun:
             if self.run.lifecycle.stopped or not has_ended:
                 raise Stop
             if main.cancelled():
-                raise RuntimeError("the task's function cancelled itself")
+                raise RuntimeError(
+                    "the task's async function raised asyncio.CancelledError, although dura did not cancel "
+                    "it. Check whether the function awaits an asyncio task or future that was cancelled."
+                )
             if isinstance(error := main.exception(), BaseExceptionGroup) and error.subgroup(Stop):
                 raise Stop
             if isinstance(error, Carried):

@@ -75,8 +75,9 @@ class ReplayGaps:
         self._is_patient = left > 0
         if not self._is_patient:
             logger.warning(
-                "%s: the replay of task %s did not reach %r, which an earlier run has stored. It goes on, but its "
-                "concurrent branches may run in a different order than before. Check whether the code has changed.",
+                "%s: the replay of task %s did not reach %r, although an earlier run did. The task "
+                "continues, but its concurrent coroutines may run in a different order than before. Check "
+                "whether the code has changed.",
                 *(self._run.claim.task.name, self._run.task_id, expected),
             )
         return left if self._is_patient else None

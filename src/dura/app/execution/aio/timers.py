@@ -298,8 +298,9 @@ class Activity:
                 self.requests.add(id(timer))
             elif timer.ticks == most and not (timer.is_sleep or timer.is_overdue):
                 logger.warning(
-                    "after %d asyncio timeouts in a row while waiting at %r, further asyncio timeouts "
-                    "there will not wake the task. Use `ctx.sleep` for this timer instead.",
+                    "a task has reached the limit of %d asyncio timeouts in a row, probably in a loop (its "
+                    "last step or wait was %r). If the task is suspended, the loop's next timeouts will "
+                    "not wake it. Use `ctx.sleep` in that loop instead of an asyncio timeout.",
                     most,
                     self._anchor,
                 )

@@ -241,9 +241,10 @@ def _require_wanted(connection: Connection, run: Execution, work: _Work) -> _Wor
 def _warn_of_body(run: Execution) -> None:
     if run.definition.warnings.is_first("cannot stop"):
         logger.warning(
-            "%s: this call of `raise_if_cancelled()` cannot stop task %s. Outside a step, the call works "
-            "only if the task has no undo steps, is running for the first time, and has not yet reached a "
-            "step, wait or spawn. Move the loop into a step, or remove the call if the loop calls steps. "
-            "This is logged once per task name.",
+            "%s: this call of `raise_if_cancelled()` cannot stop task %s. Move the loop into a step, so "
+            "that the call is inside that step. If the loop already calls steps, remove the call instead: "
+            "each step checks for a cancellation. Outside a step, the call works only before the task's "
+            "first step, wait or spawn, in a task that runs for the first time and has no undo steps. This "
+            "is logged once per task name.",
             *(run.definition.name, run.task_id),
         )

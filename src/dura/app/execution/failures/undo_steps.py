@@ -287,7 +287,11 @@ class Undoing:
         else:
             for step in run.replay.undos.unregistered():
                 logger.warning(
-                    "%s: task %s no longer registers its undo step %r", run.claim.task.name, run.task_id, step
+                    "%s: task %s registered its undo step %r in an earlier run, but not in this replay, so "
+                    "that step cannot run now. Check whether you need to do its work manually.",
+                    run.claim.task.name,
+                    run.task_id,
+                    step,
                 )
             self._report_left_out()
             steps, only_exits = list(run.replay.undos.registered), run.replay.undos.are_only_exits()

@@ -241,10 +241,10 @@ def _warn_of_unwinding(run: Execution, raised: BaseException) -> None:
     for step, error in run.failures.handling.items():
         if any(id(each) in passing for each in members(error)) and not run.failures.path.is_void(step):
             logger.warning(
-                "%s: step %r of task %s ran while the exception %s was propagating, and the task will now be "
-                "retried. The step will not run again. If it is a cleanup step, the next attempt will run "
-                "without the resources that the step removed. Use `with ctx.on_exit(...)` instead of "
-                "`finally`.",
+                "%s: step %r of task %s ran while the exception %s was propagating, for example in a "
+                "`finally` block. The task will now be retried, but that step will not run again. If the "
+                "step cleaned up, the retry may need something that the step removed. For cleanup, use "
+                "`with ctx.on_exit(...)` instead of `finally`.",
                 *(run.claim.task.name, step, run.task_id, type(error).__name__),
             )
 

@@ -170,9 +170,10 @@ def _refuse_lone_file(path: str) -> None:
         return
     if is_alone:
         raise StoreError(
-            f"{path} is mounted without its folder. SQLite keeps the latest commits in a log beside the file, so "
-            "other containers would not see them, and they would be lost with this container. Nothing was written. "
-            "Mount the folder instead, as in `-v ./data:/app/data`, and keep the store in it.",
+            f"{path} is mounted without its folder. SQLite keeps the latest commits in a log beside the "
+            "file, and that log is outside the mount. Other containers would not see those commits, and "
+            "they would be lost when this container is removed. Nothing was written. Mount the folder "
+            "instead, as in `-v ./data:/app/data`, and keep the store in it.",
             path=path,
         )
 
