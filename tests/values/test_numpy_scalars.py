@@ -138,7 +138,7 @@ def test_registered_type_is_stored_wherever_it_is_declared() -> None:
         ),
         (lambda _: None, Fraction, "does not return None"),
         (str, int, "that its registered decoder accepts"),
-        (str, str, "as the same type"),
+        (str, str, "must return exactly the type that was encoded"),
     ],
 )
 def test_value_that_its_registered_functions_cannot_bring_back_is_refused(

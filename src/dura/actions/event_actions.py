@@ -256,4 +256,7 @@ def _typed(form: dict[str, Any], value: Any) -> str:
         with suppress(InvalidValue):
             if as_json(read_answer(form, text)) == as_json(value):
                 return text
-    raise ValueError("this answer cannot be given on a command line")
+    raise ValueError(
+        "`dura answer` would read this answer as a different value, or reject it, so there is no command "
+        "to copy. Give the answer in dura-tui instead."
+    )

@@ -21,11 +21,11 @@ def read_when(text: str, now: datetime) -> float | datetime:
         except ValueError as error:
             raise ValueError(f"{error}; {not_a_moment}") from error
         if seconds >= (datetime.max.replace(tzinfo=UTC) - now).total_seconds():
-            raise ValueError(f"{text!r} is too long") from None
+            raise ValueError(f"the duration {text!r} is too long") from None
         return float(seconds)
     # The task would start at once, although `9:00` may mean tomorrow, and `1:30` a duration.
     if found < now and re.match(r"\s*\d\d?:\d\d", text):
-        raise ValueError(f"{text!r} has passed today: add the date, or write a duration such as 1h30m")
+        raise ValueError(f"the time {text!r} has passed today: add a date, or write a duration such as 1h30m")
     return found
 
 

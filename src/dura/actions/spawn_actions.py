@@ -206,7 +206,8 @@ class Rerun(TaskRequest):
         if self.changes:
             if not isinstance(params, dict):
                 raise InvalidValue(
-                    "the task's parameters have no names, so they can only be replaced as a whole"
+                    "the task's parameters are not a JSON object, so they cannot be changed by name: "
+                    "replace them as a whole, as `dura rerun --params` does"
                 )
             params = params | with_secrets(dict(self.changes), stored)
         return fit_parameters(self.form, params)

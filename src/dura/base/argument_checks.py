@@ -124,7 +124,7 @@ def check_task_id(value: str | UUID, what: str = "task_id") -> str:
 def check_label(value: str, what: str) -> str:
     """Check a topic, a stream name or a message key, which must be short enough for a database index."""
     if len(check_name(value, what)) > _MAX_LABEL_CHARS or "\0" in value:
-        raise InvalidValue(f"{what} must have at most {_MAX_LABEL_CHARS} characters, and no NUL")
+        raise InvalidValue(f"{what} must have at most {_MAX_LABEL_CHARS} characters, and no NUL character")
     return value
 
 
@@ -223,9 +223,8 @@ def check_permissions(value: int, what: str) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or value not in _FILE_MODES:
         found = oct(value) if isinstance(value, int) and 0 <= value <= 0o777 else shown(value)
         raise InvalidValue(
-            f"{what} must be the permissions of a file, in octal: 6 for the owner, then 6, 4 or 0 for the "
-            "group and for "
-            f"others, for example 0o660, not {found}"
+            f"{what} must be the permissions of a file, such as 0o660, not {found}. The owner's digit must "
+            "be 6 (read and write). The digits for the group and for others must be 6, 4 or 0."
         )
     return value
 

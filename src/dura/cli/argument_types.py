@@ -87,7 +87,7 @@ def lock_timeout(value: str) -> float:
     """Parse the time to wait for other writers, and return it in seconds."""
     seconds = short_duration(value)
     if seconds > _MAX_LOCK_TIMEOUT_SECONDS:
-        raise argparse.ArgumentTypeError(f"{value!r} is longer than 24d, the longest possible wait")
+        raise argparse.ArgumentTypeError(f"{value!r} is too long: the timeout can be at most 24 days")
     return seconds
 
 

@@ -68,7 +68,8 @@ def _check_filter(conditions: Sequence[Condition]) -> None:
             )
     if all(each.negated for each in conditions):
         raise CommandFailed(
-            "--filter needs at least one term that is not negated, such as meta:user=7: nothing was removed",
+            "every term in --filter excludes tasks, so it could match far too many: nothing was removed. "
+            "Add a term that selects tasks, such as meta:user=7.",
             Exit.USAGE,
         )
 

@@ -101,7 +101,7 @@ def _refuse_store(module_name: str, variable: str) -> None:
         raise CommandFailed(
             "this command needs your code as MODULE:APP, not a store. For `app = Dura(...)` in shop.py, "
             "write shop:app.\n"
-            "The application names its own store; `dura replay` can check another store with --store.",
+            "The command uses the store given to `Dura(...)`. For `dura replay`, --store selects another.",
             Exit.USAGE,
         ) from None
 

@@ -46,6 +46,6 @@ def visible_members(entry: str, redaction: Redaction | None) -> list[Member]:
     if not members:
         raise InvalidValue(
             f"the value of the parameter {name!r} may be secret: to filter by it, pass --reveal. "
-            "If the command lacks that option, set DURA_SHOW='*'"
+            "If the command has no --reveal, set the environment variable DURA_SHOW='*'"
         )
     return list(dict.fromkeys(members))

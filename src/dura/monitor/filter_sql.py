@@ -243,7 +243,7 @@ def _alike(name: str, value: str, error: str, bind: Binder) -> str:
         return ACKNOWLEDGED if value == "yes" else f"(t.state = 'failed' AND NOT {ACKNOWLEDGED})"
     if name == "needs":
         if value != "repair":
-            raise InvalidValue(f"needs must be repair, not {value!r}")
+            raise InvalidValue(f"the filter field `needs` accepts only the value 'repair', not {value!r}")
         return NEEDS_REPAIR
     if name == "audit":
         return _CHANGED_BY.format(entry=bind(pasted_id(value)))

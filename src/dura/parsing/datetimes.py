@@ -68,7 +68,10 @@ def parse_time_of_day(text: str) -> time:
     """Read a time of day: `9:30`, `14.30`, `2:30 pm`, `14:30:15+02:00`."""
     found = _time(_bare(text))
     if found.tzinfo is not None and found.utcoffset() is None:
-        raise ReadingError(f"{text!r} has no date, so its zone must be an offset, for example +01:00")
+        raise ReadingError(
+            f"{text!r} names a time zone whose offset from UTC depends on the date, but has no date: "
+            "replace the zone with an offset, for example +01:00"
+        )
     return found
 
 
@@ -123,7 +126,7 @@ def _http_date(text: str) -> datetime | None:
 
 def _bare(text: str) -> str:
     if len(text := text.strip()) > _MAX_TEXT_CHARS:
-        raise ValueError(f"{text!r} is too long for a time")
+        raise ValueError(f"{text!r} has too many characters to be a date or a time")
     return text
 
 

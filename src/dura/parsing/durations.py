@@ -85,7 +85,7 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
     """
     bare = text.strip()
     if len(bare) > _MAX_TEXT_CHARS:
-        raise ValueError(f"{text!r} is too long")
+        raise ValueError(f"{text!r} is too long to be a duration")
     if re.fullmatch(_NUMBER, bare):
         seconds = parse_number(bare)
         if not bare_seconds and seconds:
@@ -106,7 +106,7 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
                 Decimal(),
             )
     if seconds > _MAX_SECONDS:
-        raise ValueError(f"{text!r} is too long")
+        raise ValueError(f"the duration {text!r} is too long")
     return float(seconds)
 
 

@@ -502,7 +502,8 @@ def group_in(step: str, outcome: Stored) -> tuple[str, int]:
     """
     if outcome.kind != OutcomeKind.GROUP:
         raise Unfit(
-            f"the stored result of step {step!r} is not a group of tasks. Give the new step another name."
+            f"the stored result of step {step!r} is not a group of tasks: this task has already used "
+            "that name for another kind of step. Give the new step another name."
         )
     group = decode(outcome.value)[GROUP_KEY]
     return group["step"], group["size"]

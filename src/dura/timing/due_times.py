@@ -278,7 +278,9 @@ def _bare_interval(text: str) -> str:
             "'30d'."
         )
     if re.search(r"[*?]|@(?!every)", text):
-        raise InvalidValue(f"{shown(text)} is not an interval. Write Cron({shown(text)}).")
+        raise InvalidValue(
+            f"{shown(text)} looks like a cron expression, not an interval. Write Cron({shown(text)})."
+        )
     return re.sub(r"(?i)^\s*@?every\s+", "", text)
 
 

@@ -220,7 +220,9 @@ class PoolState:
         """
         path, read = self.engine.db_path, self.engine.database.read_without_snapshot
         if (version := read(schema_version.recorded)) > schema_version.VERSION:
-            logger.error("%s was upgraded by a newer dura. The workers stop.", path)
+            logger.error(
+                "%s was upgraded by a newer dura. The workers stop. Upgrade dura, and restart them.", path
+            )
             self.shut_out = schema_version.too_new(path, version)
         elif (mark := read(mark_of)) is not None and mark.stage == "moved":
             message = (

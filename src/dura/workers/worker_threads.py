@@ -386,8 +386,8 @@ class WorkerThreads:
         One of the runs may exceed the limit in every process, and only crashes are counted and limited.
         """
         logger.error(
-            "the process exceeds `max_memory` and is exiting; this counts as a crash for these unfinished "
-            "tasks: %s",
+            "the process exceeds `max_memory` and is exiting. Any task that it is running may be the cause, "
+            "so this counts as a crash for these unfinished tasks: %s",
             names_of_runs(tasks),
         )
         if has_had_others:  # Another task may have leaked the memory, and ended since.

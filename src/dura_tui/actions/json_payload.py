@@ -69,7 +69,7 @@ def parse_payload(text: str) -> Any:
         place = max(text.find(MARK), 0)
         line = text[:place].count("\n") + 1
         raise PayloadError(
-            f"{MARK} at line {line} is a placeholder: type the real value, or start with --reveal to see it",
+            f"{MARK} at line {line} is a placeholder: type the real value, or run dura-tui with --reveal",
             slice(place, place + len(MARK)) if MARK in text else slice(0, 0),
             unfinished=True,
         )

@@ -36,7 +36,7 @@ def as_list[T](items: Iterable[T], what: str) -> list[T]:
             found.clear()  # Free the items, since the traceback keeps this frame alive.
             raise InvalidValue(
                 f"{what} has more than {MAX_ITEMS:,} items, and may be infinite. Split the items into "
-                "batches, or pass a list."
+                "batches, or convert them with list(...) first, since this limit does not apply to a list."
             )
         size += _bytes_of(item)
         if size > room and size > (room := usable_memory() // _ITEMS_SHARE):

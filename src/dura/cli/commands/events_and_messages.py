@@ -141,8 +141,8 @@ def emit(args: Namespace) -> Exit:
     if (emitted := outcome.emitted) is None:
         raise CommandFailed(
             f"{printable(outcome.text)}.\n"
-            "Nothing was emitted. Correct --payload, or add --force if a deploy has changed the type since "
-            "the tasks last ran.",
+            "Nothing was emitted. Correct --payload. If you have since deployed code that expects this "
+            "payload, add --force to skip the check.",
             Exit.USAGE,
         )
     code = report(args, outcome, document(emitted) if args.json else None)
@@ -235,7 +235,10 @@ def answer(args: Namespace) -> Exit:
     if args.filter is not None:
         return _answer_matching(args)
     if args.task is None:
-        raise CommandFailed("give either TASK, or --filter and ANSWER", Exit.USAGE)
+        raise CommandFailed(
+            "no task was given: give a TASK, or give --filter and an ANSWER to answer several tasks",
+            Exit.USAGE,
+        )
     with open_monitor(args) as monitor:
         found = find_task(monitor, args.task)
         if args.answer is None:

@@ -369,8 +369,8 @@ def copy(args: Namespace) -> Exit:
 def _move(args: Namespace) -> Exit:
     if not (is_server(args.path) or is_server(args.target)):
         raise CommandFailed(
-            "PATH or TARGET must be a postgresql:// URL. This command moves a store, and the old store "
-            "then refuses writes.\n"
+            "PATH or TARGET must be a postgresql:// URL. `dura copy` moves a store to or from PostgreSQL. It "
+            "does not make backups, because the old store refuses writes after the move.\n"
             "To back up a file: (umask 077 && sqlite3 PATH \"VACUUM INTO 'copy.db'\")",
             Exit.USAGE,
         )

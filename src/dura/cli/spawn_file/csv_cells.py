@@ -251,7 +251,7 @@ class _Column:
         if self._kinds - {"boolean"} == {"integer"} and _may_be_rounded(bare):
             raise InvalidValue(
                 f"{bare!r} may have lost digits when it was exported: write all digits of the number. "
-                "In a spreadsheet or in pandas, load the column from its source as text"
+                "If a spreadsheet or pandas rounded it, load the original column as text, and export it again"
             )
         if self._is_date and (short := _SHORT_YEAR.match(bare)):
             cell = bare = self._with_century(short)
@@ -314,7 +314,8 @@ class _UntypedColumn:
             return value
         raise InvalidValue(
             f"{self._name} has no type, and {'this cell' if self._is_secret else shown(bare)} {why}. Give "
-            "the parameter a type annotation and restart a worker, which records the types. Or use JSON Lines"
+            "the parameter a type annotation, and restart a worker so that the store learns the type. Or "
+            "write the file as JSON Lines, with one JSON object per line"
         )
 
 

@@ -100,8 +100,8 @@ def form_of(kind: Any = bool) -> Schema:
         return codec_of(kind).schema()
     except raised_by_dura(RecursionError):
         raise InvalidValue(
-            f"{shown(kind)} is a recursive type, so dura cannot make an input form for it. Ask for its "
-            "parts separately."
+            f"{shown(kind)} is a recursive type, so dura cannot make a form in which a person could enter "
+            "it. Use a type that does not contain itself."
         ) from None
 
 

@@ -175,7 +175,12 @@ def _instance_codec(cls: type, wanted: str, fields: dict[str, Field]) -> Codec:
         done = dump_fields(value)
         # The class's code runs again when the value is loaded, and may reject its own result.
         if runs_code and not _is_checking.get() and with_setting(_is_checking, True, once_more, done) != done:
-            raise WrongTypeError(value, f"{wanted} whose {code} gives the same result when it runs again")
+            raise WrongTypeError(
+                value,
+                f"{wanted} whose {code} gives the same result when it runs again",
+                f"dura runs {code} again when it loads the value, so a second run must leave the "
+                "fields unchanged.",
+            )
         return done
 
     def once_more(stored: dict[str, Any]) -> dict[str, Any]:

@@ -103,10 +103,18 @@ def registered_codec(cls: type) -> Codec:
         encoded = call("encoder", encode, value)
         check_bounds(encoded)
         if encoded is None:  # It would be mistaken for the None of `Money | None`.
-            raise WrongTypeError(value, f"{name} whose encoder does not return None")
+            raise WrongTypeError(
+                value,
+                f"{name} whose encoder does not return None",
+                "The `encode` function given to register_type returned None. Make it return another value.",
+            )
         stored = in_part(f" (as the encoder of {name} returns it)", _ENCODED.convert, encoded)
         if type(call("decoder", decode, json.loads(json.dumps(stored)))) is not type(value):
-            raise WrongTypeError(value, f"{name} that its decoder returns as the same type")
+            raise WrongTypeError(
+                value,
+                f"{name} that keeps its type when it is loaded",
+                "The `decode` function given to register_type must return exactly the type that was encoded.",
+            )
         return stored
 
     return Codec(
@@ -294,7 +302,11 @@ def _text_codec[T](
 def _write_timedelta(value: timedelta) -> float:
     seconds = value.total_seconds()
     if seconds >= timedelta.max.total_seconds() or timedelta(seconds=seconds) != value:
-        raise WrongTypeError(value, "a timedelta of whole seconds if it is longer than 270 years")
+        raise WrongTypeError(
+            value,
+            "a timedelta that can be stored exactly",
+            "A timedelta of more than 270 years must be a whole number of seconds.",
+        )
     return seconds
 
 

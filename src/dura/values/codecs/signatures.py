@@ -128,7 +128,10 @@ class Parameters:
             return
         for name, codec in self._codecs.items():
             if advice := with_deep_stack(_unresolved_in, codec, stored.get(name)):
-                raise Unfit(f"{self.name}: the parameter {name} has a value of an unknown type. {advice}")
+                raise Unfit(
+                    f"{self.name}: dura cannot read the parameter {name}, because it cannot resolve a "
+                    f"type that the value needs. {advice}"
+                )
 
     def reread(self, stored: dict[str, Any] | None) -> dict[str, Any]:
         """Return stored arguments as today's code would store them, with today's defaults filled in.

@@ -227,9 +227,11 @@ class Activity:
                     if frame.own
                 ]
                 logger.warning(
-                    "%s: dura stopped task %s %d seconds ago, but its function still holds a worker%s. If it "
-                    "waits for a `multiprocessing` pool or a `Queue` whose threads call dura, it will wait for "
-                    "ever. Use `concurrent.futures` instead. This is logged once per task name.",
+                    "%s: dura stopped task %s %d seconds ago, but its function still holds a worker%s. "
+                    "dura stops a task by raising an exception, which ends any thread of the task that calls "
+                    "dura. So if the function waits for such a thread through a `multiprocessing` pool or a "
+                    "`Queue`, it will wait forever. Use `concurrent.futures` instead, which passes the "
+                    "exception on. This is logged once per task name.",
                     *(claim.task.name, claim.task.task_id, seconds),
                     f" at {own[-1].path}:{own[-1].line}" if own else "",
                 )

@@ -160,8 +160,8 @@ def _changes(roots: list[Path]) -> Generator[set[Path]]:
             folders, failures = _scan(roots)[0], failures + 1
             if failures == _FAILED_WATCHES:
                 raise PoolFailed(
-                    f"{', '.join(map(str, roots))} cannot be watched: {error}. If the system has run out of watches, "
-                    "set WATCHFILES_FORCE_POLLING=1."
+                    f"{', '.join(map(str, roots))} cannot be watched for changes: {error}. If the system's "
+                    "limit on watched files is the cause, set WATCHFILES_FORCE_POLLING=1."
                 ) from error
         finally:
             batches.close()

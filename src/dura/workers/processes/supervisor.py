@@ -538,7 +538,9 @@ class Supervisor:
             why, is_too_large = self._overrun(child, now), False
         if why:
             logger.warning(
-                "%s was replaced, and is now stopped although steps are still running: %s", child, why
+                "%s was replaced, and dura is now stopping it without waiting for its running steps: %s",
+                child,
+                why,
             )
             child.stop(Stop(is_too_large=is_too_large), now)
 
@@ -585,7 +587,12 @@ class Supervisor:
             overrun = self._overrun(child, now)
             if child.kill_at > until + _EXIT_SECONDS and (overrun or child.ready_at is None):
                 if overrun:
-                    logger.warning("%s has only %g s left to stop: %s", child, self._grace, overrun)
+                    logger.warning(
+                        "the time that %s gets to shut down is cut to %g s, because %s",
+                        child,
+                        self._grace,
+                        overrun,
+                    )
                 child.stop(Stop(is_of_pool=True, overtime=self._grace), until)
 
 
@@ -718,7 +725,8 @@ def _obey(
                     # One of the tasks that this process has run is the cause of its replacement.
                     begun = ", ".join(f"{name} ({count})" for name, count in own.begun.copy().most_common())
                     logger.warning(
-                        "process %d will return its tasks to the queue after their current steps, and then exit. "
+                        "process %d is being replaced. It will return its tasks to the queue after their "
+                        "current steps, and then exit. One of its tasks may have caused the replacement. "
                         "Runs that it has started, by task name: %s. Still running: %s",
                         *(os.getpid(), begun or "none", names_of_runs(pool_state.held())),
                     )

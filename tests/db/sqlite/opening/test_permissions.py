@@ -114,7 +114,7 @@ def test_compacting_keeps_the_permissions(path: Path) -> None:
     ids=repr,
 )
 def test_permissions_that_make_no_sense_are_refused_before_a_file_is_made(path: Path, mode: int) -> None:
-    with pytest.raises(InvalidValue, match="mode must be the permissions of a file, in octal"):
+    with pytest.raises(InvalidValue, match="mode must be the permissions of a file, such as 0o660"):
         DurableEngine(path, mode=mode)
     assert list(path.parent.iterdir()) == []
 
