@@ -68,16 +68,16 @@ type Children = Literal["causes", "all", "none"]
             Option(
                 "undo",
                 "--no-undo",
-                "for a task that failed with UndoFailed: resume the task with its finished steps, instead of "
-                "continuing its undo steps",
+                "for a task that could not run its undo steps (UndoFailed): resume the task's normal work, "
+                "instead of trying the undo steps again",
                 sets=False,
                 group="steps",
             ),
             Option(
                 "children",
                 "--with-children",
-                "also requeue the failed children whose results the task needs, even if the task failed "
-                "with an error of its own",
+                "also requeue the failed children whose results the task needs, even if they did not "
+                "cause its failure",
                 sets="all",
                 group="family",
             ),
@@ -115,7 +115,7 @@ type Children = Literal["causes", "all", "none"]
                 "dura requeue orders.db 7f3a9c12 --allow alert",
                 "dura requeue orders.db --filter 'name:charge_* error:timeout'",
             ),
-            filter="requeue all tasks that match and have failed or wait for you after a failure; cancelled "
+            filter="requeue all matching tasks that failed, or that wait for you after a failure; cancelled "
             "tasks are included only if the filter has a term such as 'state:cancelled'",
             asks="always",
         ),

@@ -24,7 +24,7 @@ _YOUNG_OBJECTS: Final = 200_000
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command; its exit code is an `Exit`."""
+    """Run one `dura` command, and return its exit code."""
     prepare_streams()
     # `dura upgrade` reports what it did; the engine's log would repeat it.
     logging.getLogger("dura").addHandler(logging.NullHandler())

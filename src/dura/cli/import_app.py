@@ -86,7 +86,7 @@ def find_app(module_name: str, variable: str) -> Dura:
 
 @contextmanager
 def only_reading() -> Iterator[None]:
-    """Inside the block, no thread creates, upgrades or changes a store through an application or a new engine.
+    """During the block, prevent every `Dura` and every new engine from creating, upgrading or changing a store.
 
     It is for frameworks that import a project before they call `main(["replay", ...])`.
     """

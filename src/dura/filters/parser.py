@@ -63,7 +63,7 @@ Otherwise a word such as `acknowledged:17` is free text, so that a key such as `
 
 
 def parse(line: str, fields: Sequence[str] = TASK_FIELDS) -> tuple[Condition, ...]:
-    """Read a filter line.
+    """Parse a filter, such as `state:failed age>5m`.
 
     Args:
         line: The line; empty for no condition.

@@ -112,7 +112,7 @@ class Monitor:
         return replace(found, hidden=found is not taken, read_seconds=time.perf_counter() - began)
 
     def changed(self) -> bool:
-        """Return whether anything was committed since the last snapshot, or the next snapshot will fail.
+        """Return True if anything was committed since the last snapshot, and also if the next snapshot will fail.
 
         The test is cheap, so use it to skip snapshots of an idle store. While it is false, a new snapshot
         differs from the last only in what has become due. On PostgreSQL, any commit on the server counts as a
@@ -121,7 +121,7 @@ class Monitor:
         return self._reader.changed()
 
     def find_tasks(self, part: str | UUID, limit: int = 20) -> tuple[TaskRow, ...]:
-        """Find tasks by their ids.
+        """Return the tasks whose ids contain `part`.
 
         If `part` is the id of a task or of one of its runs, the call returns that task. Otherwise it returns
         up to `limit` tasks whose ids contain `part`, newest first. The search is never cut short, so a single

@@ -8,7 +8,7 @@ from dura.base.ids import new_id
 
 
 def maker[R](record: type[R]) -> Callable[..., R]:
-    """Return a constructor of a record that takes its fields by position; the last ones may have their defaults."""
+    """Return a function that builds the dataclass `record` from positional arguments, in the order of its fields."""
     names = [field.name for field in fields(record)]  # type: ignore[arg-type]  # records are dataclasses
     return lambda *values: record(**dict(zip(names[: len(values)], values, strict=True)))
 

@@ -15,7 +15,7 @@ lazy from dura.monitor.dry_run_report import report_lines
 
 
 class UnsafeDeploy(AssertionError):  # noqa: N818 - a failed test
-    """`check_deploy` has found that a stored task could repeat an effect or get stuck, or could not decide.
+    """`check_deploy` could not rule out that the new code makes a stored task repeat an effect or get stuck.
 
     Attributes:
         report: The `DeployReport`, which has the findings.

@@ -83,7 +83,7 @@ class StepInfo:
 
 
 class Hooks:
-    """Your code around spawns, tasks and steps.
+    """Methods that run your own code before and after spawns, tasks and steps.
 
     `app.hook` takes any object that has some of these methods; the object need not derive from `Hooks`.
     `spawning`, `running` and `stepping` either return a context manager or are generators that yield once.
@@ -99,7 +99,7 @@ class Hooks:
     """
 
     def spawning(self, spawn: Spawning, /) -> AbstractContextManager[object]:  # noqa: ARG002
-        """Surround each spawn or `map` that your code makes.
+        """Wrap each call of `spawn` or `map` that your code makes.
 
         The hook is not called when a replay passes that spawn again. It is also not called for tasks that are
         spawned by a schedule, by an operator, or as a notification. If it fails before its `yield`, the task
@@ -108,7 +108,7 @@ class Hooks:
         return nullcontext()
 
     def running(self, ctx: Any, /) -> AbstractContextManager[object]:  # noqa: ARG002
-        """Surround the task's function each time it starts, so both the first time and in each replay.
+        """Wrap each call of the task's function, including each replay.
 
         The hook also surrounds the task's undo steps. Context variables that it sets reach the function and
         its steps. They do not reach other tasks, or a later replay of the same task. If the hook fails before
@@ -117,7 +117,7 @@ class Hooks:
         return nullcontext()
 
     def stepping(self, ctx: Any, step: StepInfo, /) -> AbstractContextManager[object]:  # noqa: ARG002
-        """Surround each call of a step's function, on the thread that executes the step.
+        """Wrap each call of a step's function, on the thread that executes the step.
 
         The hook is not called when a step returns its stored result, or for a task without a context. If it
         fails before its `yield`, that uses up an attempt of the step.
@@ -125,7 +125,7 @@ class Hooks:
         return nullcontext()
 
     def ended(self, ctx: Any, info: FullTaskInfo, error: BaseException | None, /) -> None:
-        """React to the end of a task, after that has been committed. The undo steps have run by then.
+        """React to a task that has ended, once its outcome is committed. The undo steps have run by then.
 
         If a task misses its deadline while no worker has it, a pool that has its code calls the hook on
         another thread, and waits 3 seconds for that when it shuts down. Other tasks that end without a worker
@@ -143,10 +143,10 @@ class Hooks:
         """
 
     def serving(self) -> AbstractAsyncContextManager[object]:
-        """Surround all async code in one process of a pool, on that process's event loop.
+        """Open resources before a pool's process runs its first async task, and close them when it shuts down.
 
-        Use this hook to open and close async clients. It must be an `async def` that yields once. Context
-        variables that it sets do not reach the tasks.
+        The hook runs on the process's event loop, so use it for async clients. It must be an `async def` that yields
+        once. Context variables that it sets do not reach the tasks.
 
         dura opens the hook before the first async task starts, or before it runs the first coroutine that an
         ordinary task has returned. dura closes the hook when the pool has finished its work and shuts down.

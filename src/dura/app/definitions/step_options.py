@@ -90,17 +90,17 @@ class Step:
             classes, or a function that takes the exception and returns true to give up. To retry only certain
             errors, give up on all others.
         rate: A `Rate`, which limits how often the step's function is called.
-        cost: How much of the rate each attempt uses, for example the number of its tokens. It is an integer
-            from 1 to the rate's `count`.
-        once: If true, dura asks people what to do instead of calling the function again. Use it for a service
-            that has no idempotency keys. Such a step costs one more commit than other steps.
-        irreversible: If true, the step is a point of no return. Once it has finished, the steps that
-            `on_failure` has registered before it never run, in this task and in its ancestors. If the
-            outcome of any of its attempts is unknown, the task asks you before it runs undo steps, fails or
-            is cancelled. `GiveUp`, `RetryAfter` and the exceptions in `give_up_on` say that an attempt had no
-            effect, so raise them only if that is certain. A cancellation of the task lets the step finish
-            within its `timeout`, even if it is async. Each call costs one more commit.
-        new: If true, the step is not a renamed one, and tasks that are already past its line run it too.
+        cost: How much each attempt counts against `rate`, for example the number of tokens in an LLM request. It is an
+            integer from 1 to the rate's `count`.
+        once: If true, dura asks a person what to do instead of retrying the step after an error or a crash. Use it for
+            a service that has no idempotency keys. Such a step costs one more commit than other steps.
+        irreversible: If true, the undo steps registered before this step never run once this step has finished. That
+            applies to the steps of `on_failure`, in this task and in its ancestors. If the outcome of any of its
+            attempts is unknown, the task asks you before it runs undo steps, fails or is cancelled. `GiveUp`,
+            `RetryAfter` and the exceptions in `give_up_on` say that an attempt had no effect, so raise them only if
+            that is certain. A cancellation of the task lets the step finish within its `timeout`, even if it is async.
+            Each call costs one more commit.
+        new: If true, you have newly inserted this step, and tasks that have already passed its line run it too.
             Otherwise, such tasks wait for corrected code when a deploy inserts the step.
 
     Raises:

@@ -190,8 +190,8 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "the step whose question to answer; needed if the task has several open questions",
     )
     help_text = (
-        "answer only if the task still asks the question that you saw; EVENT is that question's "
-        "event_name in the output of --json"
+        "answer only if the task still asks the question with this event_name; the output of --json "
+        "has each question's event_name"
     )
     arguments.add(parser, "--question", "EVENT", help_text)
     arguments.allow(parser)

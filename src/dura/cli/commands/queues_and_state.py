@@ -295,8 +295,8 @@ def _namespace_and_key(parser: ArgumentParser) -> None:
 
 def _seen_at(parser: ArgumentParser) -> None:
     help_text = (
-        "act only if the key is unchanged since you read it; TIME is the key's updated_at in the output "
-        "of `dura state --json`"
+        "act only if the key's updated_at is still TIME; `dura state --json` prints updated_at when "
+        "you read the key"
     )
     arguments.add(parser, "--seen-at", "TIME", help_text, argument_types.moment)
 

@@ -220,7 +220,7 @@ class StepOptions(TypedDict, total=False):
 
 
 class Durability(durable.BaseDurabilityCapability[Any]):
-    """The capability that makes each call of a model, a tool or an MCP server a step of the agent's async task.
+    """An agent capability that runs each call to a model, a tool or an MCP server as a step of the async task.
 
     `help(dura.contrib.pydantic_ai)` describes what an agent does differently in a task.
 
@@ -359,7 +359,7 @@ class Durability(durable.BaseDurabilityCapability[Any]):
 
 @dataclass(kw_only=True)
 class Approvals(AbstractCapability[Any]):
-    """The capability that asks one question for each tool call that needs approval.
+    """An agent capability that asks a person about each tool call that needs approval.
 
     Its details are the arguments of the call.
 
@@ -409,7 +409,7 @@ class Approvals(AbstractCapability[Any]):
 
 
 def tool_context() -> AsyncContext:
-    """The task's context for a tool with `durable=False`, in a scope that belongs to this call of the tool.
+    """Return the task's `ctx` inside a tool with `durable=False`, with a separate `scope` for each tool call.
 
     Raises:
         InvalidValue: The caller is not a tool of an agent with `Durability` in an async task.

@@ -38,7 +38,7 @@ class HistoryQuery:
 TASK_SORTS: Final = (
     "newest", "oldest", "due", "priority", "attempts", "name", "queue", "state", "id", "progress", "error", "took",
 )  # fmt: skip
-"""The orders of a task list; a `-` before the name reverses it."""
+"""The sort orders that `TaskQuery.sort` accepts; a leading `-` reverses an order."""
 
 SORTED_STATES: Final = {"due": ("sleeping", "running"), "took": ("completed",)}
 """The states to which an order narrows a task list, unless a condition names states."""

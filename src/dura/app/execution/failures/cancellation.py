@@ -28,7 +28,7 @@ _READ_SECONDS: Final = 0.25
 
 
 class WorkStopped(Stop):
-    """`raise_if_cancelled` has ended the work. If you catch this exception, raise it again.
+    """The exception with which `raise_if_cancelled` stops a step or a task. If you catch it, raise it again.
 
     It is a `BaseException`, so `except Exception` does not catch it. It has this very class if neither subclass
     applies, as when another worker has taken the task over.
@@ -40,7 +40,7 @@ class WorkStopped(Stop):
 
 
 class WorkCancelled(WorkStopped):
-    """`raise_if_cancelled` has ended the work, because the task was cancelled."""
+    """`raise_if_cancelled` raises this exception if the task was cancelled."""
 
     def __str__(self) -> str:
         """Say why the work has ended."""
@@ -48,7 +48,7 @@ class WorkCancelled(WorkStopped):
 
 
 class WorkTimedOut(WorkStopped):
-    """`raise_if_cancelled` has ended the work, because of the step's or the task's timeout, or the task's deadline."""
+    """`raise_if_cancelled` raises this exception after the step's or the task's timeout, or the task's deadline."""
 
     def __str__(self) -> str:
         """Say why the work has ended."""
@@ -56,7 +56,7 @@ class WorkTimedOut(WorkStopped):
 
 
 def raise_if_cancelled() -> None:
-    """End the calling step or task after a cancellation, timeout, deadline or takeover.
+    """Raise `WorkStopped` if the calling step or task was cancelled, ran out of time or went to another worker.
 
     Call it wherever long work can safely stop, as often as you like. It reads the store about four times a
     second, and lets the work go on if the store cannot be read. It does nothing outside of tasks, and in
