@@ -122,7 +122,7 @@ def test_registered_type_is_stored_wherever_it_is_declared() -> None:
     assert returns(share).load(["1/3", None]) == share()
     assert there_and_back(dict[str, Fraction | str], {"a": "1/3"}) == {"a": "1/3"}
     assert there_and_back(deque[int], deque([1], 5)).maxlen == 5
-    with pytest.raises(Unfit, match="its registered decoder accepts"):
+    with pytest.raises(Unfit, match="the decoder from register_type accepts"):
         codec_of(Fraction).load("a third")
 
 
@@ -130,14 +130,14 @@ def test_registered_type_is_stored_wherever_it_is_declared() -> None:
 @pytest.mark.parametrize(
     ("encoder", "decoder", "message"),
     [
-        (len, Fraction, "that its registered encoder accepts"),
+        (len, Fraction, "that the encoder from register_type accepts"),
         (
             Fraction.as_integer_ratio,
             Fraction,
             r"\(as the encoder of Fraction returns it\) must be a JSON value",
         ),
         (lambda _: None, Fraction, "does not return None"),
-        (str, int, "that its registered decoder accepts"),
+        (str, int, "that the decoder from register_type accepts"),
         (str, str, "must return exactly the type that was encoded"),
     ],
 )

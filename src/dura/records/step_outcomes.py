@@ -471,8 +471,8 @@ def child_in(step: str, outcome: Stored) -> str:
     """
     if not isinstance(task_id := decode(outcome.value), str):
         raise Unfit(
-            f"the stored result of step {step!r} is not a spawned task. Spawn the task with a key, or in a "
-            "ctx.scope, so that its step gets another name."
+            f"this spawn would be stored as step {step!r}, but a step of that name already has a result that is "
+            "not a spawned task. Spawn the task with a key, or in a ctx.scope, so that it gets another step name."
         )
     return task_id
 

@@ -94,7 +94,7 @@ def registered_codec(cls: type) -> Codec:
             raise
         except Exception as error:
             raise WrongTypeError(
-                value, f"{name} that its registered {role} accepts (the {role} raised {shown(error)})"
+                value, f"{name} that the {role} from register_type accepts (the {role} raised {shown(error)})"
             ) from error
 
     def convert(value: Any) -> Any:

@@ -475,7 +475,10 @@ class Supervisor:
                     database.write(death, patience=PATIENCE)
         if child.replaced_at is not None:
             logger.log(
-                logging.INFO if is_clean else logging.WARNING, "%s, which was replaced, %s", child, end
+                logging.INFO if is_clean else logging.WARNING,
+                "%s, which a new process has replaced, %s",
+                child,
+                end,
             )
             return
         self._children.append(successor := child.successor(now))

@@ -156,7 +156,7 @@ class Effects:
     def _warn(self, what: str) -> None:
         if self._definition.warnings.is_first("repeated call"):
             logger.warning(
-                "%s: task %s %s, so that work may be done twice. To prevent that, give the call a key, or "
+                "%s: task %s %s, so the same work may be done twice. To prevent that, give the call a key, or "
                 "set `repeat_spawns=False` on the task. A task with a context can also make the call "
                 "outside of its steps. This is logged once per task name.",
                 *(self._definition.name, self._store.task_id, what),

@@ -242,9 +242,9 @@ def _warn_of_unwinding(run: Execution, raised: BaseException) -> None:
         if any(id(each) in passing for each in members(error)) and not run.failures.path.is_void(step):
             logger.warning(
                 "%s: step %r of task %s ran while the exception %s was propagating, for example in a "
-                "`finally` block. The task will now be retried, but that step will not run again. If the "
-                "step cleaned up, the retry may need something that the step removed. For cleanup, use "
-                "`with ctx.on_exit(...)` instead of `finally`.",
+                "`finally` block. The task will now be retried, but that step will not run again. If it has "
+                "removed something that the task needs, such as a temporary folder, the retry will not find "
+                "it. For cleanup, use `with ctx.on_exit(...)` instead of `finally`.",
                 *(run.claim.task.name, step, run.task_id, type(error).__name__),
             )
 
