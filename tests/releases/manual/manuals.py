@@ -1,4 +1,4 @@
-"""The programs of the README, the manual and the examples: those of 2.13.0, those of 3.0.0, and today's.
+"""The programs of the README, the manual and the examples: those of 2.13.0, 3.0.0 and 4.0.0, and today's.
 
 The frozen pages have the code blocks of their release byte for byte, and the few lines of prose that name a file, an output or a
 command. Every frozen file ends in `.txt`, so that no tool formats it, checks it or collects its tests.
@@ -70,7 +70,7 @@ def manuals(*paths: str):
 def manuals_with(*paths: str) -> list[Manual]:
     """The manual of 2.13.0, and each later one that has a new program in one of these paths."""
     chosen = [RELEASED]
-    for later in (NEWEST, TODAY):
+    for later in (*LATER, TODAY):
         if not any(have_same_programs(each, later, paths) for each in chosen):
             chosen.append(later)
     return chosen
@@ -99,7 +99,7 @@ def _after_upgrade_steps(release: str) -> Manual:
 
 
 RELEASED = _after_upgrade_steps("2.13.0")
-NEWEST = _after_upgrade_steps("3.0.0")
+LATER = (_after_upgrade_steps("3.0.0"), _after_upgrade_steps("4.0.0"))
 
 TODAY = Manual(
     "today",

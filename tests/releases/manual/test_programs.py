@@ -4,7 +4,7 @@ import pytest
 
 from docs.programs import check_program, has_tests, programs_on, save_files
 from docs.support.pytest_runs import run_pytest
-from releases.manual.manuals import NEWEST, RELEASED, TODAY
+from releases.manual.manuals import LATER, RELEASED, TODAY
 
 
 def pages_of(manual):
@@ -22,7 +22,7 @@ def is_still_there(name, page):
 
 PAGES = {
     f"{manual.name}-{name}": page
-    for manual in (RELEASED, NEWEST)
+    for manual in (RELEASED, *LATER)
     for name, page in pages_of(manual).items()
     if not is_still_there(name, page)
 }
@@ -40,7 +40,9 @@ def test_tests_on_a_page_pass(page, tmp_path):
     run_pytest(tmp_path)
 
 
-@pytest.mark.parametrize(("manual", "counts"), [(RELEASED, (35, 25, 3)), (NEWEST, (20, 15, 3))])
+@pytest.mark.parametrize(
+    ("manual", "counts"), [(RELEASED, (35, 25, 3)), (LATER[0], (20, 15, 3)), (LATER[1], (21, 16, 3))]
+)
 def test_the_runner_finds_every_program_output_and_test(manual, counts):
     """The runner is shared with today's manual, and must not lose sight of the frozen pages when that changes."""
     pages = pages_of(manual).values()

@@ -33,6 +33,7 @@ from releases.programs.program import (
     HAS_2_12,
     HAS_2_13,
     HAS_3_0,
+    HAS_4_0,
     Approve,
     Calls,
     Case,
@@ -1507,7 +1508,7 @@ async def requeued_from_a_step_by_the_release(c: Calls) -> None:
 
 # --- what programs declare since 3.0 ------------------------------------------------------------------------
 
-case_of_3_0 = partial(case, possible=HAS_3_0, only_under="3.0.0")
+case_of_3_0 = partial(case, possible=HAS_3_0)
 
 
 @case_of_3_0(
@@ -1539,6 +1540,31 @@ async def with_an_inserted_step(c: Calls) -> None:
     await c.do("charge")
     await c.upgrade()
     await c.do("ship")
+
+
+# --- what is stored since 4.0 -------------------------------------------------------------------------------
+
+case_of_4_0 = partial(case, possible=HAS_4_0)
+
+
+@case_of_4_0("remind", "", result="go")
+async def waiting_again_for_an_event(c: Calls) -> str:
+    await c.wait_for_event("go", str, timeout=1, default="late")
+    await c.do("remind")
+    return await c.wait_for_event("go", str, timeout=HOUR)
+
+
+@case_of_4_0("pack bad", "pack good", result="GOOD", actions={"unseen": "requeue pack"})
+async def with_a_replaced_child(c: Calls) -> str:
+    item = await c.step("pack", lambda: c.effect("pack") and ("bad" if c.world.recording else "good"))
+    return await c.result(await c.spawn(c.tasks["child"], *c.items(item)))
+
+
+@case_of_4_0("charge", "ship", result="given at go", actions={"go": "give charge"})
+async def result_given_to_a_retrying_step(c: Calls) -> str:
+    charge = await c.do("charge", RetryAfter(HOUR))
+    await c.do("ship")
+    return charge
 
 
 # --- changes that the release has not finished (see interrupt.py) -------------------------------------------

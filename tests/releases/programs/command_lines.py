@@ -24,6 +24,9 @@ from releases.stores.dumps import restore
 from releases.stores.world import World
 
 _LINES = """
+    dura task STORE @waiting_again_for_an_event --json
+    dura task STORE @with_a_replaced_child --json
+    dura tasks STORE --filter needs:repair --json
     dura task STORE @killed_in_a_task_with_once --json
     dura task STORE @spawned_by_position --json
     dura task STORE @deadline_during_a_wait --json

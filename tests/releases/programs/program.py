@@ -44,6 +44,9 @@ HAS_2_13 = hasattr(DurableEngine, "reschedule_task")
 HAS_3_0 = "allow" in signature(DurableEngine.requeue_task).parameters
 """Whether it has the calls and the rules of dura 3.0."""
 
+HAS_4_0 = HAS_3_0 and not hasattr(dura.records.Cause, "HELD_BACK")
+"""Whether it has the rules of dura 4.0."""
+
 CONSENT: dict[str, Any] = {"allow": "*"} if HAS_3_0 else {}
 """The option with which a requeue may repeat or ignore steps, since 3.0."""
 

@@ -18,12 +18,27 @@ from releases.stores.world import EARLY_RELEASES, HOUR, World, until
 
 def begin_cases(engine: dura.DurableEngine, world: World, release: str, never_closed: ExitStack) -> None:
     from releases.programs.cases import CASES
-    from releases.programs.program import HAS_2_1, HAS_2_2, HAS_2_7, HAS_2_13, HAS_3_0, act, application, work
+    from releases.programs.program import (
+        HAS_2_1,
+        HAS_2_2,
+        HAS_2_7,
+        HAS_2_13,
+        HAS_3_0,
+        HAS_4_0,
+        act,
+        application,
+        work,
+    )
 
     app = application(engine, world, CASES)
     possible = {name: case for name, case in CASES.items() if case.possible_in_3 or not HAS_3_0}
 
+    # These are the paths in the releases, whose code runs here.
     is_rebuilt = find_spec("dura.app.execution") is not None
+    if HAS_4_0:
+        jobs, maps = "dura.workers.background.periodic_jobs", "dura.app.calls.map_children"
+    else:
+        jobs, maps = f"dura.workers.{'jobs' if is_rebuilt else 'maintenance.recorder'}", "dura.app.children"
 
     def spawn(when: str) -> int:
         chosen = {
@@ -107,14 +122,12 @@ def begin_cases(engine: dura.DurableEngine, world: World, release: str, never_cl
         give_back(spawn("given back"))
         engine.pause_queue("paused", actor="ada", reason="repairs")
         engine.limit_queue("paused", 1)
-        recorder = f"dura.workers.{'jobs' if is_rebuilt else 'maintenance.recorder'}.Recorder"
-        never_closed.enter_context(patch(f"{recorder}.turn", side_effect=OSError("out of order")))
+        never_closed.enter_context(patch(f"{jobs}.Recorder.turn", side_effect=OSError("out of order")))
 
     # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
-    # These are the paths in the releases, whose code runs here.
     run_store = "dura.app.running.store" if find_spec("dura.app.running") else "dura.app.run_store"
-    next_batch = "dura.app.children.partial" if is_rebuilt else f"{run_store}.RunStore.continue_group"
-    never_closed.enter_context(patch("dura.app.children.BATCH", 2))
+    next_batch = f"{maps}.partial" if is_rebuilt else f"{run_store}.RunStore.continue_group"
+    never_closed.enter_context(patch(f"{maps}.BATCH", 2))
     never_closed.enter_context(
         patch(next_batch, hang_between_batches if is_rebuilt else lambda *_: world.hang("map"))
     )

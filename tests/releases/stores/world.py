@@ -31,6 +31,7 @@ RELEASES = (
     "2.13.0",
     "format-19",
     "3.0.0",
+    "4.0.0",
 )
 """The releases whose stores have the tasks of cases.py, on both databases."""
 
