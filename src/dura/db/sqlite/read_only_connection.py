@@ -203,8 +203,8 @@ class Reader:
                     raise _ChangedError from None  # The last writer removes the log as it closes.
                 raise StoreError(
                     f"{problem}, and the store cannot be copied to {folder} ({error.strerror}). Check that "
-                    "this user can read the store and its log, and that the folder for temporary files "
-                    "(TMPDIR) has enough free disk space.",
+                    "this user has permission to read the store and its log, and that the folder for "
+                    "temporary files (TMPDIR) has enough free disk space.",
                     path=self.path,
                 ) from error
             if store_files(self.path) != files:
