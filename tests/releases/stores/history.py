@@ -35,7 +35,7 @@ COMMITS = {
     "2.13.0": "d3d158d6",
     "format-19": "4fda8344",
     "3.0.0": "046e6aab",
-    "4.0.0": "ecc1f64e",
+    "4.0.0": "5e95b224",
 }
 """The commit of each release. Users install from the main branch, so each format counts as a release.
 
