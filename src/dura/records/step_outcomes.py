@@ -470,11 +470,16 @@ def child_in(step: str, outcome: Stored) -> str:
         Unfit: The step has done something else.
     """
     if not isinstance(task_id := decode(outcome.value), str):
-        raise Unfit(
-            f"this spawn would be stored as step {step!r}, but a step of that name already has a result that is "
-            "not a spawned task. Spawn the task with a key, or in a ctx.scope, so that it gets another step name."
-        )
+        raise not_a_spawn(step)
     return task_id
+
+
+def not_a_spawn(step: str) -> Unfit:
+    """The error for a spawn whose step name already has another kind of result."""
+    return Unfit(
+        f"this spawn would be stored as step {step!r}, but a step of that name already has a result that is not "
+        "a spawned task. Spawn the task with a key, or in a ctx.scope, so that the spawn gets another step name."
+    )
 
 
 def of_task(state: str, value: str) -> Stored:

@@ -31,7 +31,7 @@ from dura.app.replay.replay import COLLECTING_UNDOS, Replay
 from dura.base.runtime.locks import RLock
 from dura.base.states import Handling, OutcomeKind
 from dura.errors import InvalidValue, Unfit
-from dura.records.step_outcomes import Numbered, child_in
+from dura.records.step_outcomes import Numbered, child_in, not_a_spawn
 from dura.store.spawning.new_task import NewTask
 from dura.values.stored_json import decode, encode, may_have_notes, with_deep_stack, without_notes
 
@@ -346,11 +346,7 @@ class SpawnMatcher:
             earlier = history.outcomes.get(step) or history.writes.get(step)
             if isinstance(call, Spawn) and earlier is not None and earlier.kind != OutcomeKind.SPAWN:
                 self._begin(step)
-                raise Unfit(
-                    f"this spawn would be stored as step {step!r}, but a step of that name already has a "
-                    "result that is not a spawned task. Spawn the task with a key, or in a ctx.scope, so "
-                    "that the spawn gets another step name."
-                )
+                raise not_a_spawn(step)
             if earlier is None and step not in self._names and step not in history.step_spawns:
                 if isinstance(call, Spawn):
                     self._begin(step)
