@@ -491,7 +491,11 @@ def test_a_requeue_that_needs_a_child_to_ship_again_is_refused_with_advice(app, 
     done = dura("requeue", handle.task_id)
     assert (done.code, handle.status(), world.done.count("ship")) == (1, "failed", 1)
 
-    [child] = re.findall(r"needs task (\S+), .* would repeat the irreversible step 'ship'", done.err)
+    [child] = re.findall(
+        r"needs task (\S+), a descendant that has already run its undo steps\. That descendant can only start "
+        r"over, which would repeat the irreversible step 'ship'",
+        done.err,
+    )
     assert dura("requeue", child, "--from-scratch").code == dura("requeue", handle.task_id).code == 0
     sandbox.drain()
     assert (handle.status(), world.done.count("ship")) == ("completed", 2)

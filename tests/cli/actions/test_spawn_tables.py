@@ -755,5 +755,7 @@ def test_a_file_of_parameters_must_be_saved_as_utf_8(
     command = ("spawn", path, "order", "--params-file", file)
     refused = dura(*command)
     assert (refused.code, "Save it as UTF-8" in refused.err, "--encoding" in refused.err) == (2, True, False)
-    assert "--encoding applies only to" in dura(*command, "--encoding", "cp1252").err
+    assert (
+        "--encoding applies only to the file given to --lines" in dura(*command, "--encoding", "cp1252").err
+    )
     assert params(path) == []

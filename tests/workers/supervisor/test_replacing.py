@@ -186,7 +186,7 @@ def test_the_older_of_two_large_processes_finishes_its_step_and_the_younger_make
     program = worker("--max-memory=110M", "--grace=0")
     older = outgrow_during("export_async", program, store, ledger)
     younger = outgrow_during("export", program, store, ledger, times=2)
-    program.wait_for("for its running steps: another replacement process is waiting to start")
+    program.wait_for("without waiting for its running steps: another replacement process is waiting to start")
     ledger.wait_for("exports", 3)
     ledger.go()
     wait_until(lambda: {store.get_task(task).state for task in (older, younger)} == {"completed"})
