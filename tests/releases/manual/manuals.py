@@ -69,10 +69,10 @@ def manuals(*paths: str):
 
 def manuals_with(*paths: str) -> list[Manual]:
     """The manual of 2.13.0, and each later one that has a new program in one of these paths."""
-    chosen = [RELEASED]
-    for later in (*LATER, TODAY):
-        if not any(have_same_programs(each, later, paths) for each in chosen):
-            chosen.append(later)
+    chosen = []
+    for manual in (*MANUALS.values(), TODAY):
+        if not any(have_same_programs(each, manual, paths) for each in chosen):
+            chosen.append(manual)
     return chosen
 
 
@@ -98,8 +98,10 @@ def _after_upgrade_steps(release: str) -> Manual:
     return Manual(release, upgraded(FROZEN[release], EDITS[release], read_changelog()))
 
 
-RELEASED = _after_upgrade_steps("2.13.0")
-LATER = (_after_upgrade_steps("3.0.0"), _after_upgrade_steps("4.0.0"))
+MANUALS = {release: _after_upgrade_steps(release) for release in EDITS}
+"""By release, oldest first, the frozen manual after its upgrade steps."""
+
+RELEASED = MANUALS["2.13.0"]
 
 TODAY = Manual(
     "today",

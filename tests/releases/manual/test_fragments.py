@@ -9,11 +9,11 @@ import pytest
 from docs.calls import check_calls
 from docs.support.pages import PUBLIC_API
 from dura.cli import main
-from releases.manual.manuals import LATER, RELEASED
+from releases.manual.manuals import MANUALS
 
 BLOCKS = [
     block
-    for manual in (RELEASED, *LATER)
+    for manual in MANUALS.values()
     for name in sorted(manual.files)
     if name.endswith(".md")
     for block in manual.blocks(name)
@@ -41,10 +41,10 @@ def imported_names(text):
 @pytest.mark.parametrize(
     "texts",
     [
-        *(manual.files.values() for manual in (RELEASED, *LATER)),
+        *(manual.files.values() for manual in MANUALS.values()),
         [file.read_text("utf-8") for file in Path(__file__).parent.rglob("*.py")],
     ],
-    ids=[*(manual.name for manual in (RELEASED, *LATER)), "their tests"],
+    ids=[*MANUALS, "their tests"],
 )
 def test_only_public_names_are_imported(texts):
     # The reference lists `Monitor` under its shorter name.

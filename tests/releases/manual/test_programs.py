@@ -4,7 +4,7 @@ import pytest
 
 from docs.programs import check_program, has_tests, programs_on, save_files
 from docs.support.pytest_runs import run_pytest
-from releases.manual.manuals import LATER, RELEASED, TODAY
+from releases.manual.manuals import MANUALS, TODAY
 
 
 def pages_of(manual):
@@ -22,7 +22,7 @@ def is_still_there(name, page):
 
 PAGES = {
     f"{manual.name}-{name}": page
-    for manual in (RELEASED, *LATER)
+    for manual in MANUALS.values()
     for name, page in pages_of(manual).items()
     if not is_still_there(name, page)
 }
@@ -41,11 +41,11 @@ def test_tests_on_a_page_pass(page, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("manual", "counts"), [(RELEASED, (35, 25, 3)), (LATER[0], (20, 15, 3)), (LATER[1], (21, 16, 3))]
+    ("release", "counts"), [("2.13.0", (35, 25, 3)), ("3.0.0", (20, 15, 3)), ("4.0.0", (21, 16, 3))]
 )
-def test_the_runner_finds_every_program_output_and_test(manual, counts):
+def test_the_runner_finds_every_program_output_and_test(release, counts):
     """The runner is shared with today's manual, and must not lose sight of the frozen pages when that changes."""
-    pages = pages_of(manual).values()
+    pages = pages_of(MANUALS[release]).values()
     programs = [block for page in pages for block in programs_on(page)]
     with_output = [block for block in programs if block.prints]
     assert (len(programs), len(with_output), sum(map(has_tests, pages))) == counts
