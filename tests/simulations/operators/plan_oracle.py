@@ -183,7 +183,7 @@ class _Court:
         parent.children[key] = task
         if parent.cancel and parent.cancel.children and not _is_cleanup(place.step):
             task.cancel, task.is_taken = parent.cancel, True
-        task.may_be_cancelled = parent.may_be_cancelled and not _is_cleanup(task.place.step)
+        task.may_be_cancelled = parent.may_be_cancelled and not _is_cleanup(place.step)
 
     def on_state(self, task: _Task, entry: Entry) -> None:
         task.state = entry.name
