@@ -62,6 +62,11 @@ class PublicNames(griffe.Extension):
 class PublicSignatures(griffe.Extension):
     """Shows the values of defaults instead of the names of constants, and hides private parameters."""
 
+    def on_alias_instance(self, *, alias: griffe.Alias, **_: Any) -> None:
+        """Let griffe take dura's `dataclass` for the standard one, so that it adds the constructors."""
+        if alias.target_path == "dura.base.runtime.lazy_dataclass.dataclass":
+            alias.target_path = "dataclasses.dataclass"
+
     def on_package(self, *, pkg: griffe.Module, **_: Any) -> None:
         """Rewrite the public signatures and fields. griffe must have added the constructors of dataclasses."""
         if pkg.name != "dura":

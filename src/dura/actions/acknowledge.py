@@ -1,7 +1,6 @@
 """The action that marks a failure as dealt with, so that it raises no more alarms."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import datetime
 
 from dura.actions.action import (
@@ -14,6 +13,7 @@ from dura.actions.action import (
     declare,
 )
 from dura.actions.task_request import TaskRequest
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import State
 from dura.monitor.discrepancies import acknowledging, acknowledging_undo
 lazy from dura.engine import DurableEngine
@@ -61,11 +61,11 @@ class Acknowledge(TaskRequest):
     def why_not(cls, target: Target) -> str | None:
         if target.acknowledged:
             return f"the failure of {target.title} is already acknowledged"
-        return super(Acknowledge, cls).why_not(target) if cls.is_harmless(target) else None
+        return super().why_not(target) if cls.is_harmless(target) else None
 
     @classmethod
     def unfit(cls, target: Target) -> str:
-        return "acknowledged" if target.acknowledged else super(Acknowledge, cls).unfit(target)
+        return "acknowledged" if target.acknowledged else super().unfit(target)
 
     @classmethod
     def is_harmless(cls, target: Target) -> bool:

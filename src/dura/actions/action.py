@@ -7,12 +7,13 @@ dialog copies are all made from that class.
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, ClassVar, Final, Literal
 
 from dura.base.clock import to_text
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import State
 from dura.errors import ActionRefused, EngineError
 from dura.parsing.durations import exact_duration

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import datetime
 
 from dura.actions.action import (
@@ -16,6 +15,7 @@ from dura.actions.action import (
     declare,
 )
 from dura.actions.task_request import PlannedRequest, with_plan
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import LIVE, TERMINAL, State
 from dura.errors import StoreError, TaskNotFound
 from dura.monitor.format.cells import state_word

@@ -3,7 +3,6 @@
 import json
 import re
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -12,6 +11,7 @@ from dura.actions.task_request import PlannedRequest, with_plan
 from dura.base.argument_checks import check_unreserved_name
 from dura.base.clock import from_text
 from dura.base.reserved_names import UNDO_QUESTION
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import LIVE, SleepCause
 from dura.base.text.display import plural
 from dura.base.text.display_zone import date_and_time

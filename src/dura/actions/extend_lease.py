@@ -1,6 +1,5 @@
 """The action that extends the lease of a running task."""
 
-from dataclasses import dataclass
 from datetime import datetime
 
 from dura.actions.action import (
@@ -15,6 +14,7 @@ from dura.actions.action import (
 )
 from dura.actions.parse_times import read_moment
 from dura.actions.task_request import TaskRequest
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import State
 from dura.monitor.format.format_values import at_with_zone, countdown
 from dura.parsing.durations import parse_duration

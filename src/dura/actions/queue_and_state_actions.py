@@ -1,13 +1,13 @@
 """Actions on queues, schedules and the key-value state, and the removal of old tasks."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, ClassVar
 
 from dura.actions.action import Action, By, Outcome, Request, Status, Target, as_json, declare, person
 from dura.base.clock import to_text
 from dura.base.reserved_names import RESERVED
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.text.display import plural
 lazy from dura.engine import DurableEngine
 

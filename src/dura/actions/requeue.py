@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from typing import Literal
@@ -19,6 +18,7 @@ from dura.actions.action import (
 )
 from dura.actions.task_request import PlannedRequest, with_plan
 from dura.base.argument_checks import check_optional_name
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import SleepCause, State
 from dura.base.text.display import number, plural
 from dura.errors import ActionRefused
@@ -137,7 +137,7 @@ class Requeue(PlannedRequest):
         if target.question and target.question.in_doubt:
             return f"{target.title} asks whether a step took effect: answer its question instead"
         applies = target.undo_question or target.sleep_cause == SleepCause.BACKOFF
-        return None if applies else super(Requeue, cls).why_not(target)
+        return None if applies else super().why_not(target)
 
     @classmethod
     def unfit(cls, target: Target) -> str:
@@ -145,7 +145,7 @@ class Requeue(PlannedRequest):
             return "whose job was started again (check and requeue separately)"
         if target.sleep_cause == SleepCause.BACKOFF:
             return State.SLEEPING  # It is only requeued by itself.
-        return super(Requeue, cls).unfit(target)
+        return super().unfit(target)
 
     @classmethod
     def is_likely(cls, target: Target) -> bool:

@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 lazy from difflib import get_close_matches
@@ -10,6 +9,7 @@ lazy from difflib import get_close_matches
 from dura.actions.action import Action, By, Outcome, Request, Status, Target, as_json, declare, person
 from dura.actions.task_request import PlannedRequest, TaskRequest
 from dura.base.argument_checks import check_integer, check_name, check_optional_name
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import LIVE, State
 from dura.base.text.display import number, plural
 from dura.errors import EngineError, InvalidValue

@@ -1,7 +1,6 @@
 """The small actions on one task: wake, reschedule, release, request a stack, and set a step's result."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from typing import Any
@@ -22,6 +21,7 @@ from dura.actions.task_request import PlannedRequest, TaskRequest, with_plan
 from dura.base.argument_checks import check_integer, time_or_seconds
 from dura.base.clock import add_seconds, from_text, to_text
 from dura.base.reserved_names import WaitKind
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import WAKEABLE, SleepCause, State
 from dura.base.text.display import number, plural
 from dura.monitor.format.format_values import at_with_zone, countdown
@@ -90,7 +90,7 @@ class Wake(TaskRequest):
         """Return why the task cannot be woken, or None. Waking cannot replace what a step is waiting for."""
         cause = target.sleep_cause
         if target.state != State.SLEEPING or cause in (None, WaitKind.RATE, *WAKEABLE):
-            return super(Wake, cls).why_not(target)
+            return super().why_not(target)
         instead: dict[str | None, str] = {
             WaitKind.LIMIT: "waits until a task that shares its limit has ended",
             WaitKind.MESSAGE: "waits for a message: send it a message instead",
@@ -367,7 +367,7 @@ class SetResult(PlannedRequest):
     @classmethod
     def why_not(cls, target: Target) -> str | None:
         advice = "on the task's page, select a step that failed, polls, is rate-limited or is in doubt"
-        return super(SetResult, cls).why_not(target) or (advice if target.step is None else None)
+        return super().why_not(target) or (advice if target.step is None else None)
 
     @classmethod
     def remark(cls, target: Target, now: datetime) -> str:  # noqa: ARG003

@@ -5,13 +5,14 @@ actions import the engine and the planning code lazily, because the monitor load
 """
 
 from abc import abstractmethod
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from glob import escape
 
 from dura.actions.action import (
     Outcome,
     Request,
 )
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import ActionRefused
 from dura.records.action_previews import Plan
 lazy from dura.db.backend import Backend

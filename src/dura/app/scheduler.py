@@ -11,13 +11,13 @@ While a schedule holds a due time, the scheduler keeps reading whether the earli
 
 import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache, partial
 from typing import Any, Final
 
 from dura.base.clock import add_seconds, from_text, monotonic, to_text
 from dura.base.log import logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.text.display import plural
 from dura.db.backend import PATIENCE, RefusedError
 from dura.db.transaction import Transaction

@@ -8,11 +8,12 @@ import sys
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from time import sleep
 from typing import Any, Final, Protocol
 
 from dura.base.ids import named_key, pasted_id
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.store_address import is_server
 from dura.base.system.files.std_streams import is_terminal
 from dura.base.text.display import printable, size

@@ -9,7 +9,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from dura.actions.action import Claims, Outcome, Request, Target
@@ -17,6 +17,7 @@ from dura.actions.event_actions import Answer
 from dura.actions.perform import perform, perform_all, preview_or_refusal
 from dura.actions.task_request import PlannedRequest
 from dura.base.clock import to_text
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import State
 from dura.base.system.files.std_streams import is_terminal
 from dura.base.text.argument_parser import abandon_result

@@ -1,11 +1,11 @@
 """Describes recent changes in a store: operator actions, workers that started or stopped, and new errors."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
 from dura.base.grouping import grouped
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.text.display import printable, short_id
 from dura.filters import to_line
 from dura.monitor.format.cells import FAINT, Cell, Name, plain

@@ -6,7 +6,7 @@ from decimal import Context, Decimal, localcontext
 from functools import lru_cache
 from typing import Any, Final
 
-from dura.parsing.numbers import AmbiguousError, parse_number
+lazy from dura.parsing.numbers import AmbiguousError, parse_number
 
 type Duration = float | timedelta | str
 """Seconds, a timedelta, or text such as `15m`."""

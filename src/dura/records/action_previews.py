@@ -4,9 +4,10 @@
 `actions/task_actions.py` carries it out.
 """
 
-from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
+
+from dura.base.runtime.lazy_dataclass import dataclass
 
 
 class Fate(StrEnum):

@@ -5,9 +5,10 @@ monitor all ask that question, and take their words from here.
 """
 
 import json
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
+
+from dura.base.runtime.lazy_dataclass import dataclass
 
 DANGER: Final = "▲ RUNS THE STEP"
 """The mark of the cure that can repeat an effect."""

@@ -1,10 +1,11 @@
 """What the engine's calls take and return."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, fields
+from dataclasses import field, fields
 from typing import Any
 
 from dura.base.ids import new_id
+from dura.base.runtime.lazy_dataclass import dataclass
 
 
 def maker[R](record: type[R]) -> Callable[..., R]:

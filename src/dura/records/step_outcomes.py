@@ -5,11 +5,12 @@ An outcome's kind is a column. Only this module builds and reads the JSON that b
 
 import json
 from collections.abc import Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from dura.base.reserved_names import FAILURE_KEY, GROUP_KEY, RATE_STEP
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import OutcomeKind, State
 from dura.errors import UNREADABLE, StepFailed, Unfit, raised_by_dura
 from dura.records.constants import NOT_STEPS

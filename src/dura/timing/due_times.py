@@ -1,13 +1,14 @@
 """Computes when a schedule is due (`Cron` and `Every`), and which missed due times still get a task."""
 
 import re
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final, Literal, get_args
 
 lazy from cronsim import CronSim, CronSimError
 
 from dura.base.argument_checks import check_name, seconds_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import InvalidValue, shown
 from dura.parsing.durations import Duration
 from dura.timing.cron_syntax import split_zone, standard

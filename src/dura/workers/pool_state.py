@@ -3,7 +3,7 @@
 import decimal
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final, Protocol
 lazy import asyncio
 
@@ -15,6 +15,7 @@ from dura.base.argument_checks import (
     check_seconds,
 )
 from dura.base.log import logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.concurrency.poll_backoff import Pace
 from dura.db.concurrency.work_signal import WorkSignal
 from dura.db.tables import schema_version

@@ -27,11 +27,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from dura.base.log import logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.settlement import Settlement
 from dura.db.transaction import Transaction
 from dura.engine import DurableEngine

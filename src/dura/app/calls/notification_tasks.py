@@ -1,12 +1,13 @@
 """Defines notifications: tasks that dura spawns when another task fails permanently or asks a question."""
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any
 
 from dura.app.definitions.task_definition import Application
 from dura.app.task import Task
 from dura.base.argument_checks import timeout_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import InvalidValue, Unfit, shown
 from dura.store.spawning.spawn_notifications import NoticeKind
 

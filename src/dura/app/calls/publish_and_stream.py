@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import count
@@ -15,6 +14,7 @@ from dura.app.definitions.task_definition import Application
 from dura.app.execution.current_execution import run_in_context
 from dura.base.argument_checks import check_integer, check_label, timeout_of
 from dura.base.log import logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.runtime.threads import refuse_to_block
 from dura.base.system.processes.signals import is_done
 from dura.db.damaged_values import decoded_value

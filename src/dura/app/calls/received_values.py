@@ -16,7 +16,7 @@ function's code must also have changed.
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cache, partial
 from itertools import dropwhile
 from typing import Any, Final, NoReturn
@@ -29,6 +29,7 @@ from dura.base.argument_checks import check_name, check_optional_name
 from dura.base.ids import new_id
 from dura.base.log import logger_of
 from dura.base.reserved_names import ANSWER, WaitKind, WaitTarget
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import OutcomeKind
 from dura.base.text.display import printable
 from dura.errors import Unfit

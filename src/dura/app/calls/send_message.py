@@ -6,11 +6,11 @@ transaction a write. Anywhere else it is an effect (see `app/execution/spawns/ef
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
 from dura.app.execution.current_execution import records_transactions, scope_in_context
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.engine import DurableEngine
 from dura.errors import ActionRefused, TaskNotFound
 from dura.store.waits.messages import NewMessage

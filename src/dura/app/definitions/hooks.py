@@ -5,7 +5,7 @@ There is also a hook for the end of a task.
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import field
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, unwrap
 from typing import Any, Final, Self, cast
 
@@ -15,6 +15,7 @@ from dura.app.definitions.option_checks import meta_in, stored_meta
 from dura.app.definitions.task_definition import HookLists
 from dura.base.log import logger_of
 from dura.base.runtime.context_managers import is_refused_traceback
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import InvalidValue, shown
 from dura.records import FullTaskInfo
 from dura.store.claims.claim import is_dry_run

@@ -6,7 +6,7 @@ The first three apply across all tasks or steps that share a key. A key is a for
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import field, fields
 from inspect import Signature, isroutine
 from string import Formatter
 from typing import Any, Final
@@ -14,6 +14,7 @@ lazy from hashlib import sha256
 
 from dura.app.definitions.option_checks import check_switch
 from dura.base.argument_checks import check_integer, check_name, seconds_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import InvalidValue, shown
 from dura.parsing.durations import Duration, is_unit
 from dura.store.scheduling.rate_limits import Demand

@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable
 from contextvars import ContextVar
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import KW_ONLY, replace
 from inspect import isasyncgen, iscoroutine
 from types import NoneType
 from typing import Any, Final, NamedTuple
@@ -19,6 +19,7 @@ from dura.app.definitions.option_checks import (
     positive_seconds,
 )
 from dura.base.argument_checks import check_integer, check_name, timeout_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import InvalidValue, shown
 from dura.parsing.durations import Duration
 from dura.retry import RetryStrategy

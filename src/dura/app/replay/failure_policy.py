@@ -6,7 +6,6 @@ That is a retry, a pause, a final failure or a wait for new code. The exception 
 
 import sys
 from collections.abc import Callable, Collection, Container, Iterator, Mapping
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
@@ -14,6 +13,7 @@ from dura.app.definitions.option_checks import GiveUpOn, gives_up
 from dura.app.replay.except_blocks import failed_step_of
 from dura.app.replay.placeholders import is_refusal
 from dura.app.replay.replay import COLLECTING_UNDOS, ENDED, Replay, Stop
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import OutcomeKind
 from dura.base.system.cpython_internals import is_from_signal_handler
 from dura.errors import (

@@ -21,13 +21,13 @@ does anything new, or ends. A send, and any call in a transaction, has to be dec
 import json
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from heapq import heappush, heapreplace
 from itertools import count, starmap
 from typing import Any, Final
 
 from dura.app.replay.replay import COLLECTING_UNDOS, Replay
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.runtime.locks import RLock
 from dura.base.states import Handling, OutcomeKind
 from dura.errors import InvalidValue, Unfit

@@ -6,9 +6,10 @@ one would drop all locks that this process has on it, including those of an engi
 
 import os
 import time
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, NamedTuple
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.system.files.files import HAS_LAZY_TIMES
 from dura.db.sqlite.file_names import require_file, status
 from dura.errors import StoreNotFound

@@ -6,11 +6,11 @@ through an upgrade lock, and do not use the store while they wait for that lock.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from time import monotonic, sleep
 from typing import Final
 
 from dura.base.log import logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.text.display import printable, size
 from dura.base.text.shell_quoting import quoted_path
 from dura.errors import StoreNeedsUpgrade

@@ -14,9 +14,9 @@ from rich.console import Console
 from rich.text import Text
 
 from dura.monitor.format.cells import FAINT, Cell, cell, plain
-from dura.monitor.format.clipping import cut_cell, names_in
 from dura.monitor.format.table import CellContext, Column, Table, widen
 from dura.records import Snapshot
+lazy from dura.monitor.format.clipping import cut_cell, names_in
 
 _GAP: Final = "  "
 _MIN_COLUMN_CELLS: Final = 20

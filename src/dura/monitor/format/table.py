@@ -5,13 +5,14 @@ the interactive monitor, as opposed to printed output. Widths are in terminal co
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, fields, replace
+from dataclasses import KW_ONLY, fields, replace
 from datetime import datetime
 from functools import cached_property
 from operator import attrgetter
 from typing import Any
 
 from dura.base.grouping import grouped
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.text.display import printable, short_id
 from dura.base.text.display_zone import zone
 from dura.monitor.format import cells

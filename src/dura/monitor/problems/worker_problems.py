@@ -2,11 +2,12 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from dura.base.clock import add_seconds
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import State
 from dura.base.system.processes.processes import process_presence
 from dura.base.text.display import number, plural, printable

@@ -2,13 +2,14 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import cache, cached_property, partial
 from typing import Final, NamedTuple
 
 from dura.base.clock import from_text
 from dura.base.grouping import grouped
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import State
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction

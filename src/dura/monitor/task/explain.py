@@ -28,14 +28,14 @@ from dura.monitor.format.format_values import (
 from dura.monitor.format.task_labels import with_id
 from dura.monitor.lists.tasks.describe_wait import rate_limit, spawns, wait_words
 from dura.monitor.task.diagnose_running import TROUBLE
-from dura.monitor.task.error import failed_attempt, in_step
-from dura.monitor.task.steps import givable_steps, named_checkpoint, text_under
 from dura.parsing.durations import duration
 from dura.records import Cause, Reason, StackFrame, TaskDetail
 from dura.records.code_change import DANGER, CodeChange
 from dura.records.constants import MAX_UNREAD_MESSAGES
 from dura.records.monitor.task_detail import Debouncing, RateWait, ResultForm
 from dura.store.steps.failure_reasons import WAITED
+lazy from dura.monitor.task.error import failed_attempt, in_step
+lazy from dura.monitor.task.steps import givable_steps, named_checkpoint, text_under
 lazy from dura.values.parse_typed_input import describe_payload
 
 _MAX_UNFIT_CHARS: Final = 4_000

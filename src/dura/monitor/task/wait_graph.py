@@ -8,11 +8,12 @@ waits for one, if no choice leads out of a cycle.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final
 
 from dura.base.clock import FOREVER
 from dura.base.reserved_names import ALL_EVENTS, FAMILY_STEP, WaitKind
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import SleepCause, State
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction

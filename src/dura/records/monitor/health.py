@@ -3,10 +3,12 @@
 import re
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from itertools import compress
 from typing import Final, Literal
+
+from dura.base.runtime.lazy_dataclass import dataclass
 
 _MAX_KEPT_ERRORS: Final = 3
 

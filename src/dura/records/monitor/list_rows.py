@@ -5,11 +5,12 @@ JSON text as stored; a long one is cut and ends with `…`.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from typing import Final
 
 from dura.base.reserved_names import WaitKind
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.records.code_change import CodeChange
 from dura.records.monitor.pools import PoolRow, Progress, Remaining, StaleRun, StepInProgress
 from dura.records.monitor.task_detail import (

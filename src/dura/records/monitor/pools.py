@@ -2,11 +2,11 @@
 
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, TypeGuard
 
 from dura.base.clock import moment_or_never
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import raised_by_dura
 from dura.records.constants import LOST_SECONDS
 

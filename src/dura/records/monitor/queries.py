@@ -1,13 +1,14 @@
 """What callers ask for: conditions on tasks, pages of lists, and the parts of a snapshot."""
 
 import sys
-from dataclasses import dataclass, is_dataclass
+from dataclasses import is_dataclass
 from datetime import datetime
 from functools import cache
 from types import NoneType
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from dura.base import argument_checks
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import InvalidValue, shown
 
 HistoryPeriod = Literal["1h", "24h", "7d"]

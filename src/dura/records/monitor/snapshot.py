@@ -1,9 +1,10 @@
 """A `Snapshot`, and the pages, statistics and groups that only a snapshot has."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from typing import Literal
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.records.engine_results import FailureInfo
 from dura.records.monitor.health import CountRow, ErrorCounts, FailingTasks, Symptom
 from dura.records.monitor.list_rows import (

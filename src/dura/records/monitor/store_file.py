@@ -1,6 +1,6 @@
 """Where a snapshot was read from."""
 
-from dataclasses import dataclass
+from dura.base.runtime.lazy_dataclass import dataclass
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -1,10 +1,11 @@
 """The parts of a task's records: its steps, its waits, its conversation and its discrepancies."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import OutcomeKind
 from dura.records.constants import NOT_STEPS
 from dura.records.monitor.pools import StepInProgress

@@ -1,10 +1,11 @@
 """Why live tasks are not finished, and which tasks need an operator."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.records.monitor.health import ErrorCounts
 from dura.records.monitor.pools import StackFrame, StepInProgress
 from dura.records.monitor.task_detail import (

@@ -1,7 +1,8 @@
 """What keeps a store from being written."""
 
-from dataclasses import dataclass
 from typing import Final, Literal
+
+from dura.base.runtime.lazy_dataclass import dataclass
 
 LONG_LOCK_SECONDS: Final = 30.0
 """How long a lock may keep writers waiting before that is a problem."""

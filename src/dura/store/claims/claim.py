@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from contextvars import Context, ContextVar
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum, auto
 from functools import partial, wraps
 from os import getpid
@@ -22,6 +22,7 @@ from typing import Any, ClassVar, Final, NamedTuple, Protocol
 from weakref import ref
 lazy import asyncio
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.backend import Backend
 from dura.db.concurrency.current_claim import claim_variable
 from dura.records import ClaimedTask, TaskRef
@@ -189,7 +190,7 @@ class Claim:
     """JSON of the outcome that the task gets once this run has executed its undo steps; empty for a normal run."""
     fresh: bool = False
     """Whether the task had no history when it was claimed."""
-    settings: TaskSettings = TaskSettings()  # noqa: RUF009 - it is immutable
+    settings: TaskSettings = TaskSettings()
     engine_calls: EngineCalls = field(default_factory=EngineCalls)
     has_called: bool = True
     """Whether the task's function may have been called.

@@ -19,13 +19,14 @@ import math
 import os
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import takewhile
 from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
 
 from dura.base.clock import add_seconds, microseconds
 from dura.base.reserved_names import AWAITED, QUEUE_LOCK
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import State
 from dura.db.connection import Connection
 from dura.db.statement import with_fragments

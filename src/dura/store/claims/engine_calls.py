@@ -6,9 +6,11 @@ step for another claim.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from time import monotonic
 from typing import Final
+
+from dura.base.runtime.lazy_dataclass import dataclass
 
 CACHE_SECONDS: Final = 0.05
 """Seconds for which a step cache is valid, unless this process changes the claims version earlier."""

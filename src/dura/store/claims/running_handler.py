@@ -1,11 +1,13 @@
 """Where the handler of a claim is executing, and since when. A pool reads that to report slow and hung tasks."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
 from threading import get_ident
 from typing import Any, NamedTuple, Protocol
 lazy import asyncio
+
+from dura.base.runtime.lazy_dataclass import dataclass
 
 type AsyncTask = asyncio.Task[Any]
 """An alias, because a dataclass or a protocol evaluates its annotations, which would import asyncio."""

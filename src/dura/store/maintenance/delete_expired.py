@@ -12,11 +12,11 @@ task, since such a task might still ask for it.
 import json
 from collections.abc import Callable, Container, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from dura.base.clock import FOREVER, add_seconds
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import TERMINAL
 from dura.db.backend import Backend
 from dura.db.connection import Connection

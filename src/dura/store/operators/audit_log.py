@@ -7,10 +7,10 @@ The targets that it has changed are in `dura_audit_targets`.
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from dura.base.ids import new_id
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.transaction import Transaction
 from dura.records import BulkAction
 

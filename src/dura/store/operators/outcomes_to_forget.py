@@ -6,11 +6,12 @@ A requeue, the answer `again`, a rerun and their plans all use `Past.dropped`, s
 import json
 from collections import defaultdict
 from collections.abc import Collection, Container, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cached_property
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import OutcomeKind
 from dura.db.connection import Connection
 from dura.errors import ActionRefused

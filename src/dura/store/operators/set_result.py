@@ -14,10 +14,11 @@ settles the question. If the descendant cannot resume, the result only records t
 
 import json
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from dura.base.reserved_names import RATE_STEP, UNDO_QUESTION, WaitKind
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import TERMINAL, OutcomeKind, SleepCause, State
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction

@@ -10,12 +10,12 @@ read of its own, so that no statement or snapshot lasts longer as the store grow
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from typing import Final
 
 from dura.base.argument_checks import check_integer, check_one_or_more_names, check_optional_name
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import LIVE, TERMINAL, State
 from dura.db.backend import Backend
 from dura.db.connection import Connection

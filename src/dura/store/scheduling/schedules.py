@@ -18,7 +18,7 @@ import os
 import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, field, replace
 from datetime import UTC, datetime
 from functools import cache, lru_cache
 from typing import Final, NamedTuple
@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 from dura.base.clock import from_text, seconds_between, to_text
 from dura.base.ids import new_id, new_ids
 from dura.base.reserved_names import schedule_key
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.connection import Connection
 from dura.db.damaged_values import fetch
 from dura.db.transaction import Transaction

@@ -20,9 +20,9 @@ from dura.db.connection import Connection
 from dura.db.statement import Statement
 from dura.db.transaction import Transaction
 from dura.errors import UNREADABLE, ActionRefused, DamagedValue, KeyConflict, TaskNotFound, raised_by_dura
-from dura.store.spawning.new_task import NewTask
 from dura.values.stored_json import decode, without_notes
 lazy from dura.store.queries import engine_queries
+lazy from dura.store.spawning.new_task import NewTask
 
 GIVEN_KEY: Final = "COALESCE(t.idempotency_key, t.former_key)"
 """SQL for the idempotency key of the task `t`, even if a later task has taken it over."""

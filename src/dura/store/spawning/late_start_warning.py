@@ -5,12 +5,13 @@ a filter of the `warnings` module could turn them into exceptions that prevent t
 """
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from dura.base.clock import seconds_between
 from dura.base.log import Once, logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.backend import Backend
 from dura.db.connection import Connection
 from dura.errors import UNREADABLE, EngineError, raised_by_dura

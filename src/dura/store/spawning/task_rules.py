@@ -20,7 +20,7 @@ from dura.db.damaged_values import fetch
 from dura.db.transaction import Transaction
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.store.maintenance.retention import Rule, replacement, stored_rules
-from dura.store.operators.audit_log import Actor, record
+lazy from dura.store.operators.audit_log import Actor, record
 
 STORED_EXPECTATIONS: Final = (
     "SELECT task_name, expectation FROM dura_definitions WHERE expectation IS NOT NULL ORDER BY task_name"

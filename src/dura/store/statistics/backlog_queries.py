@@ -10,12 +10,13 @@ even if the backlog has more rows than a query may read.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from dura.base.ids import made_at
 from dura.base.reserved_names import LIMIT_EVENT, RATE_EVENT, WaitKind
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import LIVE, TERMINAL, OutcomeKind, SleepCause, State
 from dura.db.read_transaction import ReadTransaction
 from dura.db.statement import with_fragments

@@ -4,10 +4,10 @@ A step's "first name" is the name that it had before any rename with `was=`.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from dura.base.reserved_names import RATE_STEP, UNDO_QUESTION
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import TERMINAL, OutcomeKind
 from dura.db.connection import Connection
 from dura.records.step_outcomes import FAILURES, CallKind, Ending, History, Stored

@@ -25,10 +25,10 @@ from dura.base.states import SleepCause
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.store.scheduling.concurrency_limits import free_shared_slot
-from dura.store.spawning.spawn_notifications import report_failure, report_question
 from dura.store.steps.failure_reasons import handled_in, step_in
 from dura.store.waits.wake_runs import LIMITED, Run
 from dura.values.stored_json import decode, encode
+lazy from dura.store.spawning.spawn_notifications import report_failure, report_question
 lazy from dura.store.steps.irreversible_steps import (
     Begun,
     Effect,

@@ -9,9 +9,9 @@ used twice.
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.connection import Connection
 from dura.db.damaged_values import fetch
 from dura.db.transaction import Insert, Transaction

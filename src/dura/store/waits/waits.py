@@ -14,11 +14,11 @@ corrected, as on a machine without a battery, whose clock starts in 1970.
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from dura.base.clock import FOREVER, add_seconds
 from dura.base.reserved_names import ALL_EVENTS, ANY_EVENT, AWAITED, POLL_EVENT, WaitKind
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import OutcomeKind, SleepCause
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction

@@ -12,13 +12,13 @@ import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Final, Literal
 
 from dura.base.clock import monotonic
 from dura.base.ids import new_id
 from dura.base.log import logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.runtime.threads import new_thread
 from dura.base.system.cpython_internals import is_from_signal_handler
 from dura.db.backend import PATIENCE

@@ -9,12 +9,13 @@ so such a thread is reported with its pool.
 
 import json
 from collections.abc import Collection
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Any, Final
 
 from dura.base.clock import add_seconds
 from dura.base.log import Once, logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.db.backend import PATIENCE
 from dura.store.claims.claim import Claim
 from dura.store.claims.crash_blame import stack_requests

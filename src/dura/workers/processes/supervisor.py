@@ -32,13 +32,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from multiprocessing import get_context
 from multiprocessing.context import SpawnProcess
 from typing import Any, Final, NamedTuple
 
 from dura.base.log import logger_of
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.runtime.locks import Lock
 from dura.base.system.files.std_streams import prepare_worker_streams
 from dura.base.system.processes import memory
@@ -233,7 +233,7 @@ class Child:
     programs: Programs | None = None
     problem: str = "see stderr for the cause"
     """Why the process cannot start."""
-    health: Health = Health()  # noqa: RUF009 - it is immutable
+    health: Health = Health()
     ready_at: float | None = None
     replaced_at: float | None = None
     kill_at: float = math.inf

@@ -21,7 +21,7 @@ import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from types import FunctionType, MethodType
 from typing import Any, Final, NamedTuple
@@ -35,6 +35,7 @@ from dura.app.execution.steps.abandoned_calls import ABANDONED_SECONDS
 from dura.app.execution.steps.retries import Retry, pending_retry
 from dura.base.clock import FOREVER, monotonic, seconds_between
 from dura.base.reserved_names import SLEEP, WaitKind
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import OutcomeKind, State
 from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest

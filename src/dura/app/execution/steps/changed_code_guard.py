@@ -18,7 +18,7 @@ by in the next attempt, and may itself be called before the replay has come to t
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import cached_property, partial
 from itertools import takewhile
 from threading import get_ident
@@ -35,6 +35,7 @@ from dura.app.execution.store_access import StoreAccess
 from dura.app.replay.replay import UNDOING, Replay
 from dura.app.replay.spawn_matching import ByParams, Spawn
 from dura.base.reserved_names import UNDO_QUESTION
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.errors import EventTimeout, StepFailed, TaskFailed, Unfit
 from dura.records.code_change import CallKind, CodeChange
 from dura.records.constants import NOT_STEPS

@@ -9,7 +9,7 @@ A transaction that was begun outside of all tasks, such as that of a test, is ig
 
 import re
 import sys
-from dataclasses import dataclass, field
+from dataclasses import field
 from threading import get_ident
 from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakSet
@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from dura.app.definitions.step_options import StepCall
 from dura.app.execution.calling_code import current_attempt
 from dura.app.execution.execution import Execution
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.runtime.locks import Lock
 from dura.errors import NotStorable, Unfit
 from dura.store.claims.claim import current

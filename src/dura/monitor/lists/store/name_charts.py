@@ -8,10 +8,10 @@ Its "reading" is the text beside the title, which gives the values of one point.
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.text.display import number, plural, printable
 from dura.base.text.display_zone import in_zone
 from dura.db.read_transaction import ReadTransaction

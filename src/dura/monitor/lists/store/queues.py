@@ -4,7 +4,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime
 from itertools import takewhile
 from math import inf
@@ -12,6 +12,7 @@ from typing import Final
 
 from dura.base.clock import add_seconds
 from dura.base.grouping import grouped
+from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.states import LIVE, TERMINAL, State
 from dura.base.text.display import printable
 from dura.db.read_transaction import LAST_ROWID, ReadTransaction
