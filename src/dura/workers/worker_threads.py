@@ -17,6 +17,7 @@ import atexit
 import logging
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -88,6 +89,9 @@ _NOT_FOR_POOLS: Final = (
 )  # fmt: skip
 """What a pool does not need, or has loaded before its workers start if it does."""
 
+_ONLY_FOR_APPLICATIONS: Final = ("dura.app", "dura.workers.aio", "dura.workers.sandbox_loops")
+"""What a pool needs only for the tasks of a `Dura`, and not for the handlers of an engine."""
+
 
 def preload() -> None:
     """Load what a pool needs for its work.
@@ -97,7 +101,8 @@ def preload() -> None:
     """
     c_library()
     load_monitor_queries()
-    load_lazy_imports(("dura.", "cronsim"), leave_out=_NOT_FOR_POOLS)
+    unused = () if "dura.app.application" in sys.modules else _ONLY_FOR_APPLICATIONS
+    load_lazy_imports(("dura.", "cronsim"), leave_out=_NOT_FOR_POOLS + unused)
 
 
 class WorkerThreads:

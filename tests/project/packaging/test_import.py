@@ -178,6 +178,40 @@ def test_a_pool_starts_without_the_rows_of_the_monitor(tmp_path: Path) -> None:
     assert not {"list_rows", "snapshot", "task_detail"} & loaded
 
 
+def test_a_pool_of_an_engines_handlers_loads_nothing_that_only_an_application_needs(tmp_path):
+    program = f"""
+import threading
+from dura import DurableEngine, run_workers
+engine, stop = DurableEngine({str(tmp_path / "store.db")!r}), threading.Event()
+engine.spawn_task(name="stop", params=None)
+run_workers(engine, handlers={{"stop": lambda *_: stop.set()}}, worker_count=1, stop_event=stop)
+"""
+    assert not {"dura.app", "dura.workers.aio", "asyncio"} & loaded_by(program, with_packages=True)
+
+
+def test_a_running_pool_of_an_engines_handlers_imports_nothing_of_dura(tmp_path):
+    program = f"""
+import sys, threading
+from dura import DurableEngine, keep_alive, raise_if_cancelled, run_workers
+engine, stop, late = DurableEngine({str(tmp_path / "store.db")!r}), threading.Event(), set()
+engine.spawn_task(name="rare", params=None)
+
+def rare(engine, task):
+    before = set(sys.modules)
+    with keep_alive(engine, task, at_most_secs=60):
+        raise_if_cancelled()
+        engine.checkpoint(task_id=task.task_id, step_name="first", fn=lambda: 1)
+    engine.emit_event(event_name="paid", payload=1)
+    engine.open_questions(), engine.cleanup(), engine.check()
+    late.update(name for name in sys.modules.keys() - before if name.startswith("dura"))
+    stop.set()
+
+run_workers(engine, handlers={{"rare": rare}}, worker_count=1, stop_event=stop)
+assert not late, late
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+
+
 def test_a_pool_has_loaded_what_the_applications_monitor_reads_with(tmp_path: Path) -> None:
     program = f"""
 import sys

@@ -3,9 +3,9 @@
 Other coroutines run on the same thread meanwhile, so the caller must hold no lock of `threading`.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
+lazy import asyncio
 
 from dura.db.concurrency.async_thread_pools import on_own_thread
 from dura.db.shared_transactions.unwrap_connection import driver_connection, sqlalchemy_connection
