@@ -23,7 +23,7 @@ from dura.cli.command import CommandFailed
 from dura_tui.actions.selection import Target
 from dura_tui.actions.writer import commands
 from support.processes.waiting import wait_until
-from support.runner.groups import require_group
+from support.runner.needs import require_group
 
 pytestmark = pytest.mark.sqlite
 

@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 
-from support.runner.groups import require_group
+from support.runner.needs import require_group
 
 PROGRAM = """
 import json, sys, django, dura

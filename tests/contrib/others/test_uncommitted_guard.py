@@ -11,7 +11,7 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, TaskFailed
 from dura.testing import Sandbox
-from support.runner.groups import require_group
+from support.runner.needs import require_group
 from support.scenarios.kinds import both_kinds, task_of
 
 DJANGO_PROGRAM = """

@@ -1,10 +1,9 @@
 """An agent does in a task what it does outside one. Generated agents run both ways, and the task is replayed after every step.
 
-`DURA_TEST_AGENTS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import asyncio
-import os
 from collections.abc import Iterator
 from pprint import pformat
 from typing import Any, Final
@@ -25,13 +24,11 @@ from contrib.pydantic_ai.pydantic_ai_plans import (
 from dura import AsyncContext, Dura, RetryAfter, StepFailed
 from dura.testing import Sandbox
 from support.processes.sandboxes import sandbox_on
-from support.runner.searching import usual_or_new
+from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 
 pytestmark = pytest.mark.search
 
-_CHOSEN: Final = os.environ.get("DURA_TEST_AGENTS", "").split("-")
-
-SEEDS: Final = range(int(_CHOSEN[0]), int(_CHOSEN[-1]) + 1) if _CHOSEN[0] else usual_or_new(range(30))
+SEEDS: Final = CHOSEN_SEEDS or usual_or_new(range(30))
 
 
 class Interruptions:

@@ -1,6 +1,5 @@
 """A call that has returned survives a simulated power cut. Controls without a sync show that a loss is noticed."""
 
-import os
 import shutil
 import sqlite3
 import sys
@@ -11,6 +10,7 @@ import pytest
 
 from faults.power_cuts.checks import inspect
 from faults.power_cuts.recording import compiled_recorder, images, record, run_module, unpack
+from support.runner.needs import require_programs
 from support.runner.searching import SOAK, SOAK_SEED
 
 pytestmark = [
@@ -38,9 +38,9 @@ CUTS, BOOTS = (100, 3) if SOAK else (20, 1)
 
 @pytest.fixture(scope="module")
 def recorder(tmp_path_factory):
-    if not (shutil.which("cc") and shutil.which("sqlite3") and sys.platform == "linux"):
-        give_up = pytest.fail if os.environ.get("DURA_TEST_POWER_CUTS") else pytest.skip
-        give_up("power cuts need Linux, cc and sqlite3")
+    if sys.platform != "linux":
+        pytest.skip("power cuts are simulated only on Linux")
+    require_programs("cc", "sqlite3", advice="On Debian, install gcc, libc6-dev and sqlite3.")
     with compiled_recorder(tmp_path_factory.mktemp("recorder")) as library:
         yield library
 

@@ -1,19 +1,16 @@
 """Runs the tool with which Prometheus checks metrics and rules."""
 
-import os
-import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
+from support.runner.needs import require_programs
 
 
 def promtool(*arguments: str | Path, given: str = "") -> None:
     """Fail the test if promtool objects. Skip it if there is none, except in CI."""
-    if shutil.which("promtool") is None and not os.environ.get("DURA_TEST_PROMTOOL"):
-        pytest.skip(
-            "promtool is not installed: it is in Debian's package promtool, or prometheus before Debian 13"
-        )
+    require_programs(
+        "promtool", advice="It is in Debian's package promtool, or in prometheus before Debian 13."
+    )
     done = subprocess.run(
         ["promtool", *arguments], input=given, capture_output=True, encoding="utf-8", timeout=60, check=False
     )

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from support.runner.groups import require_group
+from support.runner.needs import require_group
 
 ROOT = Path(__file__).parents[3]
 
@@ -36,7 +36,7 @@ def test_a_file_that_lacks_a_module_fails_with_advice(tmp_path):
 
 @pytest.mark.parametrize(("setting", "outcome"), [("", pytest.skip), ("required", pytest.fail)])
 def test_a_missing_group_skips_a_test_unless_groups_are_required(setting, outcome, monkeypatch):
-    monkeypatch.setenv("DURA_TEST_GROUPS", setting)
+    monkeypatch.setenv("DURA_TEST_NEEDS", setting)
     with pytest.raises((pytest.skip.Exception, pytest.fail.Exception)) as raised:
         require_group("agents", "pytest", "no_such_module")
     assert raised.type is outcome.Exception

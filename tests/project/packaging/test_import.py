@@ -16,7 +16,7 @@ import pytest
 import dura
 import dura.records
 import dura.workers
-from support.runner.groups import require_group
+from support.runner.needs import require_group
 
 LISTS_WHAT_IT_LOADED = """
 import sys

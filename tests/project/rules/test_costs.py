@@ -24,7 +24,7 @@ def test_tasks_and_spawns_stay_within_their_ceilings(ready_file: Address) -> Non
     done = subprocess.run(program, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     samples: Samples = json.loads(done.stdout)
-    if os.environ.get("DURA_TEST_CEILINGS") == "record":
+    if os.environ.get("DURA_TEST_RECORD"):
         record(database, samples)
 
     ceilings = json.loads(CEILINGS.read_text())[database]

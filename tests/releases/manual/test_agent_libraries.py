@@ -14,7 +14,7 @@ from docs.support.scripted_model import OUTAGE, SILENCE, ScriptedModel, scripted
 from dura import DurableEngine
 from releases.manual.manuals import manuals
 from support.processes.waiting import wait_until
-from support.runner.groups import require_group
+from support.runner.needs import require_group
 
 pytestmark = pytest.mark.crash
 

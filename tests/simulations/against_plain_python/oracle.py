@@ -47,7 +47,5 @@ def report(seed: int, verdict: Verdict, server: LocalServer | None = None) -> st
         verdicts = ((each, judge(source_of(each), verdict.mode, server)) for each in smaller(program))
         found = next(((each, its) for each, its in verdicts if its.differences), None)
         if found is None:
-            return (
-                f"Seed {seed} differs from plain Python. DURA_TEST_PROGRAMS={seed} repeats it.\n\n{verdict}"
-            )
+            return f"Seed {seed} differs from plain Python. DURA_TEST_SEEDS={seed} repeats it.\n\n{verdict}"
         program, verdict = found

@@ -118,6 +118,6 @@ def test_a_planted_fault_is_found_and_reported_with_its_seed_and_a_short_program
     seed, verdict = next((seed, verdict) for seed, verdict in verdicts if verdict.differences)
 
     heading, program, _ = report(seed, verdict).split("\n\n")
-    assert f"DURA_TEST_PROGRAMS={seed} " in heading
+    assert f"DURA_TEST_SEEDS={seed} " in heading
     assert shrunk_to in program
     assert len(program.splitlines()) <= 8 < len(verdict.source.splitlines())

@@ -1,10 +1,9 @@
 """Generated functions do on dura what they do as plain Python.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
-import os
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final
@@ -16,7 +15,7 @@ from simulations.against_plain_python.generator import generate, nodes_of, sourc
 from simulations.against_plain_python.oracle import judge, report
 from simulations.against_plain_python.statements import STATEMENTS
 from support.postgres.server import LocalServer
-from support.runner.searching import usual_or_new
+from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.stores.counts import Count
 
 pytestmark = pytest.mark.search
@@ -27,10 +26,7 @@ PARTS: Final = 4
 
 
 def seeds() -> Sequence[int]:
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(QUICK_SEEDS)
+    return CHOSEN_SEEDS or usual_or_new(QUICK_SEEDS)
 
 
 def modes(seed: int) -> list[Mode]:

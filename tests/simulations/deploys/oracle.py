@@ -55,7 +55,7 @@ class Verdict:
         for deploy, old, new in zip(case.deploys, sources, sources[1:], strict=False):
             lines = list(difflib.unified_diff(old.splitlines(), new.splitlines(), lineterm=""))[2:]
             parts.append("\n".join([f"Deploy: {', '.join(deploy.edits)}", *lines]))
-        again = f"DURA_TEST_PROGRAMS={case.seed} .venv/bin/pytest tests/simulations/deploys"
+        again = f"DURA_TEST_SEEDS={case.seed} .venv/bin/pytest tests/simulations/deploys"
         return "\n\n".join([*parts, "\n".join(self.story), "\n".join(self.faults), again])
 
 

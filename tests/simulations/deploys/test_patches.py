@@ -1,10 +1,9 @@
 """A deploy replaces calls under `ctx.patched`, among kills, cancellations and requeues. Each piece of work is done once, in one way.
 
-The judge is the ledger of effects. `DURA_TEST_PATCHES=17` or `0-999` runs those seeds.
+The judge is the ledger of effects. `DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
-import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -20,7 +19,7 @@ from dura.store.claims.claim import current
 from dura.testing import Sandbox, UnsafeDeploy, check_deploy
 from support.postgres.server import LocalServer
 from support.processes.sandboxes import sandbox_on
-from support.runner.searching import usual_or_new
+from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.scenarios.kinds import task_of
 
 pytestmark = pytest.mark.search
@@ -228,10 +227,7 @@ class Story:
 
 
 def seeds() -> Sequence[int]:
-    if given := os.environ.get("DURA_TEST_PATCHES"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(QUICK_SEEDS)
+    return CHOSEN_SEEDS or usual_or_new(QUICK_SEEDS)
 
 
 @pytest.fixture
@@ -250,7 +246,7 @@ def test_no_task_takes_both_branches_of_a_patch(
         (story := Story(seed, app, sandbox)).play()
         if story.faults:
             lines = [
-                f"DURA_TEST_PATCHES={seed}",
+                f"DURA_TEST_SEEDS={seed}",
                 *map(str, story.works),
                 ", ".join(story.moves),
                 *story.faults,

@@ -1,10 +1,9 @@
 """A dry run predicts what workers do after a deploy.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
-import os
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -20,7 +19,7 @@ from simulations.deploys.edits import RISKY, SAFE
 from simulations.deploys.generator import KINDS
 from simulations.deploys.oracle import HARMS, Verdict, judge
 from support.postgres.server import LocalServer
-from support.runner.searching import SOAK, usual_or_new
+from support.runner.searching import CHOSEN_SEEDS, SOAK, usual_or_new
 from support.stores.counts import Count
 from support.stores.pools import hurry
 from support.stores.stores import Address
@@ -60,11 +59,7 @@ SITUATIONS: Final = (
 
 
 def seeds(server: LocalServer | None) -> Sequence[int]:
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    chosen = usual_or_new(QUICK_SEEDS)
-    return chosen if server is None else chosen[:SERVER_PROGRAMS]
+    return CHOSEN_SEEDS or usual_or_new(QUICK_SEEDS if server is None else QUICK_SEEDS[:SERVER_PROGRAMS])
 
 
 @pytest.fixture(scope="module")

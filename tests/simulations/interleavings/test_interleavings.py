@@ -1,7 +1,7 @@
 """Concurrent calls have the same result as if they had been made one after the other, in whatever order their steps are interleaved.
 
 Each seed stands for one order, which the test's own scheduler chooses. `make soak` tries new ones.
-A failing seed is printed with its schedule; DURA_TEST_SEED runs it alone.
+A failing seed is printed with its schedule; DURA_TEST_SEEDS runs it alone.
 """
 
 import pickle
@@ -280,6 +280,6 @@ def end_of_idleness(stage: Stage, looks: Iterator[int]) -> str | None:
 def report(stage: Stage, name: str, seed: int, made: list[Made]) -> str:
     lines = "\n".join(f"  {call}" for call in made)
     return (
-        f"{name}, seed {seed}; DURA_TEST_SEED={seed} and this test's name play it alone:\n{lines}\n"
+        f"{name}, seed {seed}; DURA_TEST_SEEDS={seed} and this test's name play it alone:\n{lines}\n"
         f"{stage.scheduler.told()}"
     )

@@ -1,6 +1,6 @@
 """An operator cancels, requeues and sets results in generated families. Each action must do what its plan has said, and nothing else.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
@@ -41,7 +41,7 @@ def test_actions_do_what_their_plans_say(seeds, server: LocalServer | None, coun
     for seed in seeds if server is None else seeds[: SERVER_SEEDS // PARTS]:
         ledger = operate(seed, server)
         if faults := judge(ledger):
-            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/operators/test_operator.py{' --postgres' * bool(server)}"
+            again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/operators/test_operator.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", generate(seed), "", *map(str, ledger)]), pytrace=False)
         kinds.update(entry.kind for entry in ledger)
     count("families with an operator", kinds["end"])

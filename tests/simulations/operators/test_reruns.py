@@ -1,6 +1,6 @@
 """A completed task of a generated family is rerun from every step. Each rerun is refused, or does what its plan lists.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
@@ -29,7 +29,7 @@ def test_a_rerun_is_refused_or_has_the_effects_that_its_plan_lists(seeds, server
     for seed in seeds if server is None else seeds[:SERVER_SEEDS]:
         for rerun in operate(seed, server):
             if faults := list(judge(rerun)):
-                again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/operators/test_reruns.py{' --postgres' if server else ''}"
+                again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/operators/test_reruns.py{' --postgres' if server else ''}"
                 report = [again, *faults, "", source_of(seed), "", str(rerun.plan), *map(str, rerun.ledger)]
                 pytest.fail("\n".join(report), pytrace=False)
             mishaps = [each.kind for each in rerun.ledger if each.kind in MISHAPS]

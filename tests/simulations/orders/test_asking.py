@@ -1,6 +1,6 @@
 """Generated families ask before they undo their steps, while an operator answers, cancels and requeues.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
@@ -41,7 +41,7 @@ def test_no_accident_is_undone_unasked_and_no_undo_step_is_lost(
     for seed in seeds if server is None else seeds[:SERVER_SEEDS]:
         ledger = operate(seed, server)
         if faults := judge(ledger):
-            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/orders/test_asking.py{' --postgres' * bool(server)}"
+            again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/orders/test_asking.py{' --postgres' * bool(server)}"
             pytest.fail(
                 "\n".join([again, *faults, "", source_of(seed), "", *map(str, ledger)]), pytrace=False
             )

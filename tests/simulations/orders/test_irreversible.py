@@ -1,6 +1,6 @@
 """In generated families, an undo step runs if and only if no irreversible step after it has happened.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
@@ -35,7 +35,7 @@ def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(seeds, s
         ledger = operate(source := source_of(seed), seed, server)
         seen.update(judge(source, ledger, asks=asks_before_undo(seed)))
         if faults := seen.keys() - HARMLESS:
-            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/orders/test_irreversible.py{' --postgres' * bool(server)}"
+            again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/orders/test_irreversible.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", source, "", *map(str, ledger)]), pytrace=False)
     count("undo steps left out for irreversible steps", seen["kept"])
     if seeds == SEEDS and server is None:

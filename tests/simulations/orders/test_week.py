@@ -1,9 +1,8 @@
 """In a bad week, an operator who follows dura's advice ends each paid order shipped or refunded, once.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
-import os
 from collections import Counter
 from random import Random
 from typing import Final
@@ -16,7 +15,7 @@ from simulations.orders.harsh_shop import HarshShop
 from simulations.orders.shop import Order, Shop, ShopWithoutRecalls
 from simulations.orders.week import judge, live_through
 from support.processes.sandboxes import sandbox_on
-from support.runner.searching import usual_or_new
+from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.scenarios.kinds import both_kinds
 
 pytestmark = pytest.mark.search
@@ -26,10 +25,7 @@ HARSH_SEEDS: Final = range(5, 6)
 
 
 def seeds(server, usual=SEEDS):
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(usual if server is None else usual[:1])
+    return CHOSEN_SEEDS or usual_or_new(usual if server is None else usual[:1])
 
 
 @both_kinds
@@ -43,7 +39,7 @@ def test_each_paid_order_ends_shipped_or_refunded_once(kind, server, count):
             faults += judge(shop.orders)
             assert shop.app.engine.check() == ()
         if faults:
-            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/orders/test_week.py{' --postgres' * bool(server)}"
+            again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/orders/test_week.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", *shop.story]), pytrace=False)
         seen += shop.seen
     count("paid orders in bad weeks", seen["charge"])
@@ -75,7 +71,7 @@ def test_an_irreversible_shipment_is_never_refunded_and_every_other_payment_is(k
     for seed in seeds(server, SEEDS[:1]):
         shop, faults = week_without_recalls(kind, seed, server)
         if faults:
-            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/orders/test_week.py{' --postgres' * bool(server)}"
+            again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/orders/test_week.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", *shop.story]), pytrace=False)
         count("paid orders with irreversible shipments", shop.seen["charge"])
         if seed == SEEDS[0]:
@@ -107,7 +103,7 @@ def test_no_refund_overtakes_its_charge_or_follows_a_shipment_in_silence(kind, s
     for seed in seeds(server, HARSH_SEEDS):
         shop, faults = harsh_week(kind, seed, server)
         if faults:
-            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/orders/test_week.py{' --postgres' * bool(server)}"
+            again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/orders/test_week.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", *shop.story]), pytrace=False)
         count("paid orders with a slow bank and a strict carrier", shop.seen["charge"])
         if seed in HARSH_SEEDS:

@@ -6,7 +6,7 @@ import pytest
 
 from simulations.pool_modes.catalog import WAYS
 from simulations.pool_modes.running import differences_in
-from support.runner.groups import require_group
+from support.runner.needs import require_group
 
 pytestmark = [pytest.mark.crash, pytest.mark.posix(reason="stops and kills workers with signals")]
 

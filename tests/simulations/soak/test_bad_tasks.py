@@ -29,7 +29,7 @@ from simulations.soak.killer import Program, processes
 from simulations.soak.ledger import Ledger
 from simulations.soak.mixed import CRASHES, HOOK_FAILS, KILLS_ARE_OVER, LEAK, MAX_MEMORY, make_app
 from support.processes.waiting import can_be_told_to_end, wait_until
-from support.runner.searching import SOAK, SOAK_SEED
+from support.runner.searching import ONE_SEED, SOAK
 from support.stores.stores import Address, rows
 
 pytestmark = [
@@ -38,7 +38,7 @@ pytestmark = [
     pytest.mark.skipif(not SOAK, reason="takes two minutes: make soak"),
 ]
 
-SECONDS: Final = float(os.environ.get("DURA_TEST_SECONDS", "100"))
+SECONDS: Final = 100.0
 """How long tasks are spawned."""
 
 _COMPLETING: Final = {"ordinary": 8, "awaiting": 8, "leaking": 3, "converting": 2}
@@ -298,7 +298,7 @@ class Site:
 
 def descendants(ledger: Ledger) -> set[int]:
     """The processes that the test has started, and theirs. They inherit a variable, also in another session or as orphans."""
-    found, mark = set(), f"DURA_TEST_LEDGER={ledger.path}".encode()
+    found, mark = set(), f"LEDGER_OF_THIS_TEST={ledger.path}".encode()
     for pid, _, _ in processes():
         with suppress(OSError):
             if mark in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
@@ -331,7 +331,7 @@ def kill_all(ledger: Ledger) -> set[int]:
 
 @pytest.fixture
 def seed() -> str:
-    return os.environ.get("DURA_TEST_SEED") or str(SOAK_SEED)
+    return ONE_SEED
 
 
 @pytest.fixture
@@ -341,7 +341,7 @@ def ledger(tmp_path: Path) -> Ledger:
 
 @pytest.fixture
 def site(path: Address, ledger: Ledger, seed: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setenv("DURA_TEST_LEDGER", str(ledger.path))
+    monkeypatch.setenv("LEDGER_OF_THIS_TEST", str(ledger.path))
     site = Site(path, ledger, Random(seed))
     yield site
     for pool in (*site.pools, site.platform.pool):

@@ -1,7 +1,6 @@
 """Programs that share a store are killed again and again. A ledger outside the store records what they did."""
 
 import faulthandler
-import os
 import sys
 import time
 from collections.abc import Iterator
@@ -17,14 +16,14 @@ from simulations.soak.killer import Killer, Program
 from simulations.soak.ledger import Entry, Ledger
 from simulations.soak.witness import Witness, repeated, unaccounted, watch_completions
 from support.processes.waiting import wait_until
-from support.runner.searching import SOAK, SOAK_SEED
+from support.runner.searching import ONE_SEED, SOAK
 from support.stores.counts import Count
 from support.stores.stores import Address
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
 
-ORDERS: Final = int(os.environ.get("DURA_TEST_ORDERS", "10000" if SOAK else "400"))
-SECONDS: Final = float(os.environ.get("DURA_TEST_SECONDS", "60" if SOAK else "7"))
+ORDERS: Final = 10_000 if SOAK else 400
+SECONDS: Final = 60.0 if SOAK else 7.0
 """How long it is killed."""
 
 LEASE: Final = 2
@@ -53,7 +52,7 @@ def test_killed_programs_lose_no_task_and_repeat_no_finished_step(
 ) -> None:
     if SOAK:
         faulthandler.cancel_dump_traceback_later()
-    seed = os.environ.get("DURA_TEST_SEED") or str(SOAK_SEED)
+    seed = ONE_SEED
     engine, ledger = DurableEngine(path), Ledger(tmp_path / "ledger")
     orders = ORDERS if isinstance(path, Path) else ORDERS // 2
     watch_completions(path)

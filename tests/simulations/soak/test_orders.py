@@ -1,6 +1,5 @@
 """The workers of an application are killed again and again, and some of its tasks are cancelled."""
 
-import os
 import subprocess
 import sys
 import time
@@ -15,7 +14,7 @@ from dura import Handle
 from simulations.soak.orders import make_app
 from support.processes import forked
 from support.processes.waiting import wait_until
-from support.runner.searching import SOAK, SOAK_SEED
+from support.runner.searching import ONE_SEED, SOAK
 from support.stores.stores import Address
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
@@ -27,7 +26,7 @@ SECONDS: Final = 60.0 if SOAK else 5.0
 def test_each_effect_happens_once_and_is_undone_if_its_order_does_not_complete(
     path: Address, tmp_path: Path
 ) -> None:
-    app, random = make_app(path, tmp_path), Random(os.environ.get("DURA_TEST_SEED", str(SOAK_SEED)))
+    app, random = make_app(path, tmp_path), Random(ONE_SEED)
     order = app.tasks["order"]
 
     def start() -> subprocess.Popen[bytes]:

@@ -1,6 +1,6 @@
 """In generated families, a cancellation does not repeat a function that is known to have no undo steps.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+`DURA_TEST_SEEDS=17` or `0-999` runs those seeds.
 """
 
 import logging
@@ -31,7 +31,7 @@ def test_a_cancelled_function_runs_again_only_to_look_for_undo_steps(
         source, ledger = source_of(seed), operate(seed, server)
         seen.update(judge(source, ledger))
         if faults := seen.keys() - RIGHT:
-            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/simulations/workflows/test_bodies.py"
+            again = f"DURA_TEST_SEEDS={seed} pytest tests/simulations/workflows/test_bodies.py"
             lines = [again + " --postgres" * bool(server), *faults, "", source, "", *map(str, ledger)]
             pytest.fail("\n".join(lines), pytrace=False)
     count("cancelled functions whose runs were counted", seen.total())

@@ -1,7 +1,7 @@
 """Generated programs run while their workers are killed and stopped. Their ledgers must satisfy the judge.
 
-    DURA_TEST_PROGRAMS=17 pytest tests/simulations/workflows/test_search.py        one seed, in many copies
-    DURA_TEST_PROGRAMS=0-999 pytest tests/simulations/workflows/test_search.py     a range
+    DURA_TEST_SEEDS=17 pytest tests/simulations/workflows/test_search.py        one seed, in many copies
+    DURA_TEST_SEEDS=0-999 pytest tests/simulations/workflows/test_search.py     a range
 
 A seed fixes the program, but not the timing of the processes. `DURA_TEST_WITHOUT=races,spawns` leaves out some of
 `generator.FEATURES`.
@@ -21,7 +21,7 @@ from simulations.workflows.driver import Batch
 from simulations.workflows.generator import generate
 from simulations.workflows.interpreter import Interpreter
 from simulations.workflows.oracle import judge
-from support.runner.searching import usual_or_new
+from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.stores.counts import Count
 from support.stores.stores import Address
 
@@ -34,10 +34,9 @@ WITHOUT: Final = os.environ.get("DURA_TEST_WITHOUT", "").replace(",", " ").split
 
 
 def seeds_for(path: Address) -> Sequence[int]:
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(range(BATCH) if isinstance(path, Path) else range(2 * BATCH, 2 * BATCH + 26))
+    return CHOSEN_SEEDS or usual_or_new(
+        range(BATCH) if isinstance(path, Path) else range(2 * BATCH, 2 * BATCH + 26)
+    )
 
 
 def test_generated_programs_end_as_if_they_had_not_been_interrupted(
@@ -75,4 +74,4 @@ def test_generated_programs_end_as_if_they_had_not_been_interrupted(
 def heading(seed: int, path: Address) -> str:
     without = f" DURA_TEST_WITHOUT={','.join(WITHOUT)}" if WITHOUT else ""
     option = "" if isinstance(path, Path) else " --postgres"
-    return f"Seed {seed}: DURA_TEST_PROGRAMS={seed}{without} pytest tests/simulations/workflows/test_search.py{option}"
+    return f"Seed {seed}: DURA_TEST_SEEDS={seed}{without} pytest tests/simulations/workflows/test_search.py{option}"

@@ -75,7 +75,7 @@ def test_the_readable_schema_is_that_of_a_new_store(store, path, server):
         f"-- `make schema` generates it from the scripts in src/dura/db/{database}, which also have everything else.\n"
     )
     file, text = DOCS / f"schema-{database}.sql", "\n".join([heading, *read(path)])
-    if os.environ.get("DURA_TEST_SCHEMA") == "record":
+    if os.environ.get("DURA_TEST_RECORD"):
         file.write_text(text, "utf-8")
     # Versions of PostgreSQL can differ in the parentheses that they print.
     assert re.sub("[()]", "", file.read_text("utf-8")) == re.sub("[()]", "", text), "run `make schema`"

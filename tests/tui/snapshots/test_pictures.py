@@ -309,7 +309,7 @@ async def test_every_view_and_dialog_looks_as_it_did(
         for scene in pictured(_TOURS[tour], size)
     }
     folder = PICTURES / f"{size[0]}x{size[1]}"
-    if os.environ.get("DURA_TEST_PICTURES") == "take":
+    if os.environ.get("DURA_TEST_RECORD"):
         folder.mkdir(parents=True, exist_ok=True)
         for name, picture in pictures.items():
             (folder / f"{name}.txt").write_text(picture, "utf-8")

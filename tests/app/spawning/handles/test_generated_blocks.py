@@ -1,7 +1,7 @@
 """Generated tasks with `with app.transaction()` blocks neither repeat nor lose a child or a message.
 
 A program spawns and sends, inside and outside of blocks and savepoints. Its sleeps and failed attempts make
-dura replay it. `DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds, and a failure shows the program.
+dura replay it. `DURA_TEST_SEEDS=17` or `0-999` runs those seeds, and a failure shows the program.
 """
 
 import asyncio
@@ -71,7 +71,7 @@ def test_committed_spawns_and_messages_happen_exactly_once(
         program = generate(Random(seed))
         source = source_of(program, is_async=seed % 4 == 3)
         if faults := faults_of(program, source, server):
-            pytest.fail("\n".join([f"DURA_TEST_PROGRAMS={seed}", *faults, source]), pytrace=False)
+            pytest.fail("\n".join([f"DURA_TEST_SEEDS={seed}", *faults, source]), pytrace=False)
     count("programs with transaction blocks", len(seeds))
 
 

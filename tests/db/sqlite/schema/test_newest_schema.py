@@ -29,7 +29,7 @@ def migrated():
 
 
 def test_the_generated_script_gives_the_schema_and_the_rows_that_the_migrations_give(migrated):
-    if os.environ.get("DURA_TEST_SCHEMA") == "record":
+    if os.environ.get("DURA_TEST_RECORD"):
         for earlier in SCRIPT.parent.glob("*.sql"):
             earlier.unlink()
         statements = [f"{sql};\n" for *_, sql in migrated.execute(SCHEMA) if sql]

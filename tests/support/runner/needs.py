@@ -1,9 +1,11 @@
-"""Says what to install if a dependency group of pyproject.toml is missing.
+"""Says what to install if a program, or a dependency group of pyproject.toml, is missing.
 
+A test that lacks one is skipped. With `DURA_TEST_NEEDS=required`, which CI sets, it fails.
 pytest loads this plugin before the others, so it imports only pytest and the standard library.
 """
 
 import os
+import shutil
 from importlib.util import find_spec
 from typing import Final
 
@@ -13,11 +15,13 @@ _NEEDED_TO_START: Final = ("xdist", "pytest_asyncio", "anyio", "hypothesis", "du
 
 
 def require_group(group: str, *modules: str) -> None:
-    """Skip the test if one of these modules of the group is missing. DURA_TEST_GROUPS=required fails it."""
     if message := _missing(group, *modules):
-        if os.environ.get("DURA_TEST_GROUPS") == "required":
-            pytest.fail(message, pytrace=False)
-        pytest.skip(message)
+        _give_up(message)
+
+
+def require_programs(*programs: str, advice: str) -> None:
+    if names := ", ".join(name for name in programs if shutil.which(name) is None):
+        _give_up(f"The test needs {names}. {advice}")
 
 
 def pytest_addoption() -> None:
@@ -31,6 +35,12 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     errors = terminalreporter.stats.get("error", ())
     if any(each.when == "collect" and "ModuleNotFoundError" in each.longreprtext for each in errors):
         terminalreporter.write_line(f"\nA test file imports a missing module. {_advice('test')}\n", red=True)
+
+
+def _give_up(message: str) -> None:
+    if os.environ.get("DURA_TEST_NEEDS") == "required":
+        pytest.fail(message, pytrace=False)
+    pytest.skip(message)
 
 
 def _missing(group: str, *modules: str) -> str | None:
