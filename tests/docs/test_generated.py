@@ -10,7 +10,7 @@ from pathlib import Path
 from types import ModuleType
 from xml.etree import ElementTree
 
-from docs.support.pages import DOCS, ROOT
+from docs.support.pages import DOCS, ROOT, TOOLS
 from dura_tui.settings.view_registry import VIEW_SPECS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
@@ -19,8 +19,8 @@ MAP_OF_TESTS = (ROOT / "tests" / "README.md").read_text("utf-8")
 
 
 def script(path: str) -> ModuleType:
-    """Import a script of the documentation."""
-    spec = importlib.util.spec_from_file_location(Path(path).stem, DOCS / path)
+    """Import a script of `tools`."""
+    spec = importlib.util.spec_from_file_location(Path(path).stem, TOOLS / path)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -29,14 +29,14 @@ def script(path: str) -> ModuleType:
 
 
 def test_table_of_keys_is_current() -> None:
-    keys = script("keys.py")
+    keys = script("update_key_table.py")
     assert keys.BEGIN in MONITOR
     assert keys.with_table(MONITOR) == MONITOR, "run `make reference`"
 
 
 def test_monitor_page_lists_every_view_and_shows_every_image() -> None:
     assert [view.name for view in VIEW_SPECS if f"| `{view.key}` | {view.label} |" not in MONITOR] == []
-    shown, make = set(IMAGE.findall(MONITOR)), script("images/make.py")
+    shown, make = set(IMAGE.findall(MONITOR)), script("take_screenshots.py")
     assert shown == set(make.SCENES)
     assert shown | {make.ANIMATION} == {image.stem for image in (DOCS / "images").glob("*.svg")}
 
@@ -50,14 +50,14 @@ def test_images_do_not_name_the_machine_and_load_no_fonts() -> None:
 
 
 def test_readme_shows_an_animation_of_less_than_a_megabyte() -> None:
-    make = script("images/make.py")
+    make = script("take_screenshots.py")
     assert IMAGE.findall((ROOT / "README.md").read_text("utf-8")) == [make.ANIMATION]
     file = DOCS / "images" / f"{make.ANIMATION}.svg"
     assert file.stat().st_size < 1_000_000
     frames = ElementTree.parse(file).findall("{*}g")
     for frame, drawn in zip(make.FRAMES, frames, strict=True):
         shown = " ".join("".join(drawn.itertext()).split())
-        assert frame.caption in shown, "run `python docs/images/make.py`"
+        assert frame.caption in shown, "run `python tools/take_screenshots.py`"
 
 
 def test_map_of_tests_names_every_folder_and_only_tests_that_exist() -> None:

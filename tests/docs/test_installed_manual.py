@@ -4,9 +4,9 @@ import runpy
 from pathlib import Path
 
 from docs.links import dead_links, links
-from docs.support.pages import DOCS, ROOT
+from docs.support.pages import ROOT, TOOLS
 
-write_manual = runpy.run_path(str(DOCS / "installed_manual.py"))["write_manual"]
+write_manual = runpy.run_path(str(TOOLS / "add_manual_to_wheel.py"))["write_manual"]
 
 
 def test_no_link_is_dead(tmp_path: Path) -> None:

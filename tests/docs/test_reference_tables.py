@@ -5,7 +5,7 @@ import re
 from importlib import import_module
 from pkgutil import resolve_name
 
-from docs.support.pages import DOCS, PUBLIC_API
+from docs.support.pages import DOCS, PUBLIC_API, TOOLS
 from dura.cli.commands import COMMANDS
 
 REFERENCE = DOCS / "reference"
@@ -17,8 +17,8 @@ def sections(page):
 
 
 def test_tables_are_current(monkeypatch):
-    monkeypatch.syspath_prepend(DOCS)
-    tables = import_module("reference_tables")
+    monkeypatch.syspath_prepend(TOOLS)
+    tables = import_module("update_reference_tables")
     pages = {name: (REFERENCE / name).read_text("utf-8") for name in tables.PAGES}
     assert all(PUBLIC_API["GENERATED"].search(page) for page in pages.values())
     assert [name for name, page in pages.items() if tables.with_tables(page) != page] == [], (
@@ -51,8 +51,8 @@ def test_signatures_have_the_parameters_and_defaults_that_python_finds():
 
 
 def test_full_reference_shows_values_and_no_private_parameters(monkeypatch, tmp_path):
-    monkeypatch.syspath_prepend(DOCS)
-    pages = import_module("reference_pages")
+    monkeypatch.syspath_prepend(TOOLS)
+    pages = import_module("fill_reference_pages")
     for name in pages.PAGES:
         (tmp_path / name).write_bytes((REFERENCE / name).read_bytes())
     pages.fill(tmp_path, plain=True)

@@ -14,10 +14,11 @@ from support.processes.terminal import left_on_screen
 
 ROOT = Path(__file__).parents[3]
 DOCS = ROOT / "docs"
+TOOLS = ROOT / "tools"
 PAGES = sorted(
     [*ROOT.glob("*.md"), *DOCS.rglob("*.md"), ROOT / "benchmarks" / "README.md", ROOT / "tests" / "README.md"]
 )
-PUBLIC_API = runpy.run_path(str(DOCS / "public_api.py"))
+PUBLIC_API = runpy.run_path(str(TOOLS / "public_api.py"))
 BIN = Path(sys.executable).parent
 """The folder with the installed commands."""
 

@@ -22,7 +22,7 @@ cmp -s constraints.txt "$folder/copy/constraints.txt" ||
     "$bin/python" -m pip install --quiet --constraint constraints.txt --upgrade --target "$folder/packages" --group mutants
 rm -rf "$folder/copy"
 mkdir "$folder/copy"
-cp -Rp src tests docs examples pyproject.toml constraints.txt "$folder/copy"
+cp -Rp src tests docs tools examples pyproject.toml constraints.txt "$folder/copy"
 cd "$folder/copy"
 TMPDIR=$(tests/support/runner/temporary_folder.sh) PYTHONPATH=$PWD/src:$PWD/../packages DURA_TEST_GROUPS=required "$bin/pytest" \
     -p project.mutation.plugin -qq --capture=sys --tb=line -m 'not crash' --processes="${TEST_PROCESSES:-4}" \

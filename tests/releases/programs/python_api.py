@@ -32,7 +32,8 @@ def documented(tree: Path) -> dict[str, list[str]]:
     pages = [tree / "README.md", *tree.glob("docs/**/*.md")]
     text = "\n".join(page.read_text("utf-8") for page in pages if page.name != "architecture.md")
     words = set(re.findall(r"\w+", text))
-    api = runpy.run_path(str(tree / "docs" / "public_api.py"))
+    [script] = tree.glob("*/public_api.py")  # Its folder differs between releases.
+    api = runpy.run_path(str(script))
     names = []
     for path in (*api["public_names"](), *_ALSO_SHOWN):
         thing, name = _resolve(path), ":".join(path.rsplit(".", 1))

@@ -1,4 +1,4 @@
-"""Creates the images and the animation of the monitor for the documentation, with the demo store: `python docs/images/make.py`."""
+"""Creates the images and the animation of the monitor for the documentation, with the demo store: `python tools/take_screenshots.py`."""
 
 import asyncio
 import html
@@ -22,7 +22,8 @@ from dura_tui.widgets.live_table import LiveTable
 
 SIZE = (130, 38)
 """At this size, the panes have frames."""
-HERE = Path(__file__).resolve().parent
+ROOT = Path(__file__).resolve().parents[1]
+IMAGES = ROOT / "docs" / "images"
 
 
 class Frame(NamedTuple):
@@ -80,7 +81,7 @@ def still(app: DuraApp, title: str) -> str:
     )
     svg = re.sub(r"<text [^>]*>(&#160;|\s)*</text>", "", svg).replace("terminal-", "t")
     svg = re.sub(r"\s*\n\s*", "\n", svg).replace("&#160;", "\N{NO-BREAK SPACE}")
-    for folder in (tempfile.gettempdir(), str(HERE.parents[1])):
+    for folder in (tempfile.gettempdir(), str(ROOT)):
         if f"{folder}/" in svg:
             raise SystemExit(f"The screen {title!r} shows the folder {folder}.")
     # Some viewers drop leading spaces unless they are told to keep them.
@@ -175,14 +176,14 @@ async def main() -> None:
     # The demo begins with an import and an export, which the animation shows while they run.
     async with monitor_on_demo(after_seconds=5) as (pilot, app):
         stills = [await photograph(pilot, app, frame) for frame in FRAMES]
-        (HERE / f"{ANIMATION}.svg").write_text(animated(stills), "utf-8")
+        (IMAGES / f"{ANIMATION}.svg").write_text(animated(stills), "utf-8")
     # By then, tasks have used up their attempts.
     async with monitor_on_demo(after_seconds=70) as (pilot, app):
         for name, scene in SCENES.items():
             if name == "extend":
                 shop.start_back_office()
                 await asyncio.sleep(18)  # Its lease has 45 seconds, and must outlast the scene.
-            (HERE / f"{name}.svg").write_text(await photograph(pilot, app, scene), "utf-8")
+            (IMAGES / f"{name}.svg").write_text(await photograph(pilot, app, scene), "utf-8")
 
 
 if __name__ == "__main__":

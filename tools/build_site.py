@@ -1,7 +1,7 @@
 """Builds the manual as a searchable site in `build/site`, with an `llms.txt` for coding assistants: `make site`.
 
 The pages keep the places that they have in the repository, so their links are the same on the site. A broken link fails the build.
-`reference_pages.py` replaces the short tables of the Python API, the commands and the schema with the full texts.
+`fill_reference_pages.py` replaces the short tables of the Python API, the commands and the schema with the full texts.
 """
 
 import logging
@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-import reference_pages
+import fill_reference_pages
 from mkdocs.commands.build import build
 from mkdocs.config import load_config
 from mkdocs.exceptions import Abort
@@ -59,7 +59,7 @@ def main() -> None:
     sections = read_index()
     with tempfile.TemporaryDirectory() as source:
         copy_pages(Path(source))
-        reference_pages.fill(Path(source) / "docs" / "reference", plain=False)
+        fill_reference_pages.fill(Path(source) / "docs" / "reference", plain=False)
         rank_pages(Path(source))
         navigation = [{name: [{title: path} for title, path in pages]} for name, pages in sections.items()]
         config = load_config(
@@ -70,7 +70,7 @@ def main() -> None:
         except Abort:
             sys.exit("The site was not built. Correct the links or docstrings above.")
     copy_pages(SITE)  # Assistants read the Markdown.
-    reference_pages.fill(SITE / "docs" / "reference", plain=True)
+    fill_reference_pages.fill(SITE / "docs" / "reference", plain=True)
     (SITE / "llms.txt").write_text(llms_txt(sections), "utf-8")
     sys.stdout.write(
         "To read and search the site, run: python3 -m http.server --bind 127.0.0.1 -d build/site\n"

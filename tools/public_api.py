@@ -7,7 +7,7 @@ import re
 from importlib import import_module
 from pathlib import Path
 
-REFERENCE = Path(__file__).parent / "reference"
+REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
 PAGES = ("app.md", "engine.md", "monitor-api.md", "extras.md")
 
 GENERATED = re.compile(

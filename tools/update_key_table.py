@@ -5,8 +5,8 @@ from pathlib import Path
 
 from dura_tui.settings.keys import FIXED, grouped
 
-PAGE = Path(__file__).parent / "monitor.md"
-BEGIN, END = "<!-- keys: written by docs/keys.py -->", "<!-- end of keys -->"
+PAGE = Path(__file__).parents[1] / "docs" / "monitor.md"
+BEGIN, END = "<!-- keys: written by tools/update_key_table.py -->", "<!-- end of keys -->"
 
 
 def table() -> str:

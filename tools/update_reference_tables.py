@@ -15,7 +15,14 @@ from unittest import mock
 
 import griffe
 import public_api
-from reference_pages import DESCRIPTIONS, NEUTRAL_ENVIRONMENT, PAGES, find, public_members, shows_constructor
+from fill_reference_pages import (
+    DESCRIPTIONS,
+    NEUTRAL_ENVIRONMENT,
+    PAGES,
+    find,
+    public_members,
+    shows_constructor,
+)
 
 from dura.cli.command import MEANINGS
 from dura.cli.commands import COMMANDS
