@@ -3,7 +3,7 @@
 With every third seed, they lack `undo_cancels_children`. With another third, some give up waiting for their children.
 
 Most broken steps raise by accident. The operator answers, cancels and requeues at random. In the end no step fails any
-more, and the operator answers `again` wherever that can help. The ledger has the entries of `plan_judge.py`, and these:
+more, and the operator answers `again` wherever that can help. The ledger has the entries of `operators/plan_oracle.py`, and these:
 
 | Kind | Name | Value | Meaning |
 | --- | --- | --- | --- |

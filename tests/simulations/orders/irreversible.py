@@ -1,7 +1,7 @@
 """Runs a generated family with irreversible steps and deadlines, and judges its ledger without reading the store.
 
 The operator requeues and cancels at random, also inside steps. A step that raises `TimeoutError` has had its effect, and only its reply is lost.
-The ledger has the entries of `plan_judge.py`.
+The ledger has the entries of `operators/plan_oracle.py`.
 """
 
 import re

@@ -1,6 +1,6 @@
 """Counts how often the functions of a generated family run after a cancellation.
 
-Each run repeats the code between the steps. The ledger has the entries of `plan_judge.py`.
+Each run repeats the code between the steps. The ledger has the entries of `operators/plan_oracle.py`.
 """
 
 from collections import Counter

@@ -43,7 +43,7 @@ def reread_value[R](
 
     For example, a deploy adds a check to `__post_init__` that an old step result fails. If the task has
     already used the value (`was_used`), its replay may still get it, but may not begin new work. A dry
-    run reports the value instead. See `dura.values.reread`.
+    run reports the value instead. See `reread` in `values/codecs/classes.py`.
     """
     accepts = (
         was_used
