@@ -143,6 +143,56 @@ def test_a_timeout_is_not_retried_while_the_child_could_ship(shop, kind):
 
 
 @both_kinds
+@pytest.mark.parametrize("has_grandchild", [False, True])
+def test_a_timeout_is_retried_beside_a_child_that_is_not_the_tasks_own(shop, sandbox, kind, has_grandchild):
+    task, arguments = (shop.relay, ["ship", "a"]) if has_grandchild else (shop.ship, ["a"])
+    (child := task.options(key="parcel 42")).spawn(*arguments)  # The program wants this work too.
+    order = shop.order(
+        lambda shop, ctx: result(ctx, child, *arguments, timeout="1h"), kind, deadline=None, attempts=2
+    )
+    sandbox.advance(hours=1)
+    assert shop.ledger == []
+    shop.recover_late()
+    assert (order.status(), shop.ledger) == ("failed", ["refund", "a"])
+
+
+@both_kinds
+def test_a_timeout_skips_its_retries_if_only_one_of_the_children_is_the_tasks_own(shop, sandbox, kind):
+    async def rest(shop, ctx):
+        await ctx.spawn(shared, "a")
+        await result(ctx, shop.ship, "b", timeout="1h")
+
+    (shared := shop.ship.options(key="parcel 42")).spawn("a")
+    shop.order(rest, kind, deadline=None)
+    sandbox.advance(hours=1)
+    assert shop.ledger == ["refund"]
+    shop.recover_late()
+    assert shop.ledger == ["refund", "a"]
+
+
+@both_kinds
+@pytest.mark.parametrize("why", ["child has ended", "option is off", "no undo step", "error may pass"])
+def test_retries_are_skipped_only_to_stop_a_child_sooner(shop, sandbox, kind, why):
+    @task_of(shop.app, kind, attempts=2, undo_cancels_children=why != "option is off", ask_before_undo=False)
+    async def order(ctx: AsyncContext) -> None:
+        if why != "no undo step":
+            ctx.on_failure("refund", shop.ledger.append, "refund")
+        await ctx.spawn(shop.ship, "a")
+        if why == "error may pass":
+            await ctx.sleep("pack", "1h")
+            raise ConnectionError
+        await ctx.wait_for_event("signed", timeout="1h")
+
+    if why == "child has ended":
+        shop.app.emit("a")
+    handle = order.spawn()
+    sandbox.advance(hours=1)
+    assert (handle.status() == "failed", "refund" in shop.ledger) == (False, False)
+    sandbox.advance(hours=1)
+    assert (handle.status(), "refund" in shop.ledger) == ("failed", why != "no undo step")
+
+
+@both_kinds
 def test_a_child_that_asks_is_undone_too(shop, kind):
     shop.order(lambda shop, ctx: result(ctx, shop.fragile, True), kind)
     assert len(shop.app.engine.open_questions()) == 1
