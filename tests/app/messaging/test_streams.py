@@ -116,6 +116,65 @@ def test_a_step_that_fails_for_good_leaves_nothing_and_others_keep_their_items(a
     assert shown(job.spawn().stream()) == ["whole"]
 
 
+@both_kinds
+@pytest.mark.parametrize("end", ["backoff", "last attempt", "give up"])
+def test_the_items_of_a_failed_job_are_withdrawn_before_any_retry(sandbox, app, kind, end):
+    seen = []
+
+    def job() -> None:
+        say("half")
+        current_context()._run.store.flush()
+        seen.extend(handle.stream(follow=False))
+        say("unwritten")
+        raise GiveUp("no") if end == "give up" else ConnectionError()
+
+    async def async_job() -> None:
+        await asyncio.to_thread(job)
+
+    handle = app.task(attempts=1 if end == "last attempt" else 2)(
+        async_job if kind == "async" else job
+    ).spawn()
+    sandbox.drain()
+    assert (handle.status() == "failed", shown(seen)) == (end != "backoff", ["half"])
+    assert shown(seen + list(handle.stream(after=seen[-1].number, follow=False))) == []
+    assert list(handle.stream(follow=False)) == []
+
+
+def test_a_failed_job_also_withdraws_the_items_from_before_its_last_spawn(real, clock):
+    child = real.task(name="child", queue="unserved")(lambda: None)
+
+    @real.task(attempts=1)
+    def job() -> None:
+        say("early")
+        current_context()._run.store.flush()
+        clock.advance(1)
+        child.spawn()
+        raise ConnectionError
+
+    handle = job.spawn()
+    with real.workers(1, queues=["default"]), pytest.raises(TaskFailed):
+        handle.result(60)
+    assert list(handle.stream()) == []
+
+
+@both_kinds
+def test_a_retry_replaces_only_the_items_since_the_last_step_and_a_failed_task_keeps_them(sandbox, app, kind):
+    drafts = ["first draft", "second draft"]
+
+    @task_of(app, kind, attempts=2)
+    async def job(ctx: AsyncContext) -> None:
+        say("begin")
+        await ctx.sleep("think", 60)
+        say(drafts.pop(0))
+        raise ConnectionError
+
+    handle = job.spawn()
+    sandbox.advance(seconds=60)
+    assert (drafts, shown(handle.stream(follow=False))) == (["second draft"], ["begin"])
+    sandbox.advance(hours=1)
+    assert (handle.status(), shown(handle.stream())) == ("failed", ["begin", "second draft"])
+
+
 def test_the_items_of_earlier_rounds_stay(app):
     @app.task
     def job(ctx: Context, round_: int) -> None:
