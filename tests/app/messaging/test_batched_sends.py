@@ -45,11 +45,12 @@ def test_the_plan_of_a_rerun_warns_that_the_key_of_a_send_is_used_up(real, kind)
 
 
 @both_kinds
-def test_the_plan_also_warns_of_a_send_that_a_cancellation_has_overtaken(sandbox, app, kind, monkeypatch):
+def test_the_plan_also_warns_of_a_send_whose_worker_has_lost_its_claim(sandbox, app, kind, monkeypatch):
     inbox, send_in_step = inbox_of(app), send_message.send_in_step
 
-    def send_and_cancel(*arguments):
-        handle.cancel()  # The batch then refuses the outcome, which is stored on its own.
+    def release_and_send(*arguments):
+        monkeypatch.setattr(send_message, "send_in_step", send_in_step)
+        app.engine.release_task(handle.task_id)  # The batch then refuses the outcome, which is stored alone.
         return send_in_step(*arguments)
 
     @task_of(app, kind)
@@ -58,11 +59,9 @@ def test_the_plan_also_warns_of_a_send_that_a_cancellation_has_overtaken(sandbox
         await send(ctx, inbox, "paid", "receipt")
         await ctx.step("pack", int)
 
-    monkeypatch.setattr(send_message, "send_in_step", send_and_cancel)
+    monkeypatch.setattr(send_message, "send_in_step", release_and_send)
     handle = order.spawn()
-    sandbox.drain()
-    assert handle.status() == "cancelled"
-    app.engine.requeue_task(handle.task_id)
-    handle.result()
+    sandbox.advance(seconds=10)
+    assert handle.status() == "completed"
     [warning] = warnings_of_rerun(app, handle)
     assert ("no new effect" in warning, "receipt" in warning) == (True, True)
