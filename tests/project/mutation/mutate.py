@@ -71,7 +71,7 @@ class Checkout:
     def survey(self, files, arguments):
         """Run the tests without a mutant, and return those that pass, with their lines in `files`."""
         watching = [f"--watch={file}" for file in files]
-        code, passed = self._pytest(["-m", "not slow", "--tb=line", *watching, *arguments])
+        code, passed = self._pytest(["--tb=line", *watching, *arguments])
         if code not in (0, 1) or not passed:
             sys.exit("No mutant was tried, because the tests did not run. pytest says why above.")
         return passed

@@ -37,6 +37,7 @@ def pytest_configure(config):
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
+    items[:] = [item for item in items if not item.get_closest_marker("slow")]
     if config.option.chosen:
         by_name = {item.nodeid: item for item in items}
         items[:] = [
