@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 from pathlib import Path
 
 import dura.db
@@ -28,7 +29,10 @@ def present() -> dict[str, dict[str, str]]:
         if folder == "newest":  # It is generated from the migrations, and a test compares it with them.
             continue
         version = int(script.stem) if folder == "migrations" else _VERSIONS.get(folder, VERSION)
-        checksum = hashlib.sha256(script.read_text("utf-8").encode()).hexdigest()
+        text = script.read_text("utf-8")
+        if folder == "postgres":  # The comments of the server's functions may be corrected at any time.
+            text = re.sub(r"(?m)^ *--.*\n", "", text)
+        checksum = hashlib.sha256(text.encode()).hexdigest()
         found.setdefault(str(version), {})[script.relative_to(_SCRIPTS).as_posix()] = checksum
     return found
 
