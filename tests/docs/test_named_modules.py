@@ -6,7 +6,6 @@ from functools import cache
 import pytest
 
 from docs.support.pages import ROOT
-from dura.db.tables.schema_version import VERSION
 
 FOLDERS = ("src", "tests", "benchmarks", "tools", "docs")
 PAGES = ("README.md", "AGENTS.md", "CONTRIBUTING.md")
@@ -55,11 +54,8 @@ def _files():
 
 
 def _is_frozen(file):
-    """Whether a file must keep its old names. The checksums of SQL scripts include their comments."""
-    if file.startswith("src/dura/db/") and file.endswith(".sql"):
-        # The server's functions may change with a new format, so they are checked from the next one on.
-        return VERSION == 21 or not re.fullmatch(r"src/dura/db/postgres/\w+\.sql", file)
-    return file.startswith("tests/fixtures/")
+    """Whether a file must keep its old names, as a landed migration does."""
+    return file.startswith("tests/fixtures/") or re.search(r"/migrations/\d+\.sql$", file)
 
 
 def _prose_of(file):

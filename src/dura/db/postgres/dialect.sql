@@ -49,6 +49,6 @@ AS 'SELECT json_build_array(VARIADIC $1)::text';
 CREATE OR REPLACE FUNCTION sqlite_json_quote(text) RETURNS text LANGUAGE sql STABLE
 AS $$ SELECT COALESCE(to_json($1)::text, 'null') $$;
 
--- For patterns in which only `*` is special (see `glob` in queries/conditions.py).
+-- For patterns in which only `*` is special (see `glob` in monitor/filter_sql.py).
 CREATE OR REPLACE FUNCTION glob_as_like(text) RETURNS text LANGUAGE sql IMMUTABLE
 AS $$ SELECT replace(regexp_replace($1, E'\\[(.)\\]|([\\\\%_])', E'\\\\\\1\\2', 'g'), '*', '%') $$;

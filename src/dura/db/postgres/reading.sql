@@ -1,4 +1,4 @@
--- What the monitor needs (see reading.py). This file runs after every migration.
+-- What the monitor needs (see monitor_reader.py). This file runs after every migration.
 
 -- The next rows of a cursor, as a JSON list. Unlike FETCH, it keeps what it has found when the statement's time is over, and leaves
 -- no error in the server's log.

@@ -1,4 +1,4 @@
--- How transactions begin, and how they lock (see transaction.py). This file runs after every migration.
+-- How transactions begin, and how they lock (see row_locks.py). This file runs after every migration.
 
 CREATE OR REPLACE FUNCTION time_text(timestamptz) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT to_char(least($1, '9999-12-31 23:59:59.999998+00') AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"+00:00"')
