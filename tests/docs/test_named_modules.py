@@ -55,7 +55,7 @@ def _files():
 
 def _is_frozen(file):
     """Whether a file must keep its old names, as a landed migration does."""
-    return file.startswith("tests/fixtures/") or re.search(r"/migrations/\d+\.sql$", file)
+    return file.startswith("tests/fixtures/") or re.search(r"/(migrations|newest)/\d+\.sql$", file)
 
 
 def _prose_of(file):
