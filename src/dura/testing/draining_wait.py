@@ -22,7 +22,7 @@ from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout, StepFailed, TaskFailed, TaskNotFound, context_of
 from dura.records import FullTaskInfo
 from dura.records.engine_results import OpenQuestion
-from dura.store.claims.claim import Claim
+from dura.store.claim_state.held_claim import Claim
 from dura.store.queries.engine_queries import busy_tasks
 from dura.store.queries.task_info import full_info
 from dura.store.steps.checkpoint_rows import peek

@@ -32,7 +32,7 @@ from dura.db.shared_transactions.unwrap_connection import (
 from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, NotStorable, TaskFailed
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.testing.draining_wait import DrainingEndings, LiveFailures
 from dura.values.codecs.codec import ANY, Codec
 from dura.values.payloads import as_json

@@ -29,7 +29,8 @@ from dura.errors import (
 from dura.health import Heartbeat
 from dura.parsing.durations import DEFAULT_LEASE_SECONDS
 from dura.records import ClaimedTask
-from dura.store.claims.claim import Claim, Pool
+from dura.store.claim_state.held_claim import Claim
+from dura.store.claim_state.pool_protocol import Pool
 from dura.store.claims.claim_runs import Outlook
 from dura.workers.capacity import GilBackoff, HookOutage, Slots
 from dura.workers.leases import Leases

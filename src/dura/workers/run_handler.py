@@ -46,8 +46,15 @@ from dura.errors import (
 )
 from dura.parsing.durations import DEFAULT_LEASE_SECONDS
 from dura.records import ClaimedTask, FullTaskInfo
+from dura.store.claim_state.held_claim import (
+    Claim,
+    ClaimEnd,
+    claim_of,
+    current,
+    find_claim,
+    leave_for_next_handler,
+)
 from dura.store.claims import fencing, settle_and_claim
-from dura.store.claims.claim import Claim, ClaimEnd, claim_of, current, find_claim, leave_for_next_handler
 from dura.store.claims.deadlines import Ended
 from dura.store.claims.fencing import NO_LONGER_HELD
 from dura.store.claims.outage_retry import (

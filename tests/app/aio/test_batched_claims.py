@@ -13,7 +13,7 @@ from dura import Dura
 from dura.base.store_address import is_server
 from dura.base.system.files.files import REPORTS_TOUCHES
 from dura.errors import CommitUnknown, StoreBusy
-from dura.store.claims.claim import claim_of
+from dura.store.claim_state.held_claim import claim_of
 from dura.store.claims.settle_and_claim import Turn, claimed_task
 from dura.workers.aio.async_runs import AsyncRuns
 from dura.workers.aio.async_store_calls import StoreCalls

@@ -12,8 +12,8 @@ from dura import AsyncContext, Context, Step, StepFailed, StoreBusy, TaskFailed
 from dura.app.execution.failures import timeouts
 from dura.app.execution.failures.undo_steps import Undoing
 from dura.app.execution.steps import abandoned_calls
+from dura.store.claim_state.held_claim import current
 from dura.store.claims import settle_and_claim
-from dura.store.claims.claim import current
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 

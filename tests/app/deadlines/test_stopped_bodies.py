@@ -9,7 +9,7 @@ from threading import Event
 import pytest
 
 from dura import AsyncContext, Context, TaskFailed, current_context, raise_if_cancelled
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.pools import hurry

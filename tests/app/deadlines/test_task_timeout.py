@@ -20,7 +20,7 @@ from dura import (
 )
 from dura.app.execution.failures import timeouts
 from dura.cli import main
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.store.scheduling import concurrency_limits
 from support.processes.waiting import wait_until
 

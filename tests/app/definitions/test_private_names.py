@@ -14,7 +14,7 @@ import pytest
 from dura import DurableEngine
 from dura.app.execution.aio.call_runner import _only_callback
 from dura.app.execution.aio.timers import Activity
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.values import stored_json
 from dura.values.codecs.builder import codec_of
 from dura.values.codecs.codec import parts_of

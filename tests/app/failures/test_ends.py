@@ -11,7 +11,7 @@ from dura import AsyncContext, Context, GiveUp
 from dura.app.execution.lifecycle import StopKind
 from dura.app.replay.replay import Stop
 from dura.errors import Unfit
-from dura.store.claims.claim import claim_of, current
+from dura.store.claim_state.held_claim import claim_of, current
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import rows

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from dura import Dura, Limit
-from dura.store.claims.claim import claim_of
+from dura.store.claim_state.held_claim import claim_of
 from dura.workers.run_handler import give_back_runs, run_handler
 from support.processes.waiting import wait_until
 

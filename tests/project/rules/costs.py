@@ -116,7 +116,7 @@ def count_costs(address: str) -> dict[str, dict[str, list[int]]]:
     now = time.monotonic()
     time.monotonic = lambda: now
     from dura import AsyncContext, Context, Dura, DurableEngine
-    from dura.store.claims.claim import claim_of
+    from dura.store.claim_state.held_claim import claim_of
     from dura.workers import worker_threads
     from dura.workers.run_handler import run_handler
 

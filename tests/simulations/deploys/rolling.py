@@ -13,7 +13,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from dura import AsyncContext, Dura, GiveUp
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import task_of
 from support.stores.stores import rows

@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 
 from dura import AsyncContext, Dura, GiveUp, Step, StepFailed
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.testing import Sandbox, UnsafeDeploy, check_deploy
 from support.postgres.server import LocalServer
 from support.processes.sandboxes import sandbox_on

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dura import GiveUp, StepFailed, current_context
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from simulations.deploys.program import Place, Program
 
 

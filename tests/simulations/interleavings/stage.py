@@ -26,8 +26,8 @@ from dura.db.sqlite.guards.wal_checkpoint import WriteAheadLog
 from dura.db.tables import task_counters
 from dura.db.transaction import DueCheckTimer
 from dura.db.write_queue import WriteQueue, WriteRequest
-from dura.store.claims import claim, engine_calls
-from dura.store.claims.claim import Claim
+from dura.store.claim_state import engine_calls, held_claim
+from dura.store.claim_state.held_claim import Claim
 from dura.store.maintenance import delete_in_batches, integrity_check
 from simulations.interleavings.scheduler import Gate, Scheduler
 from support.stores import contents
@@ -217,7 +217,7 @@ class Stage:
         """Let no play depend on how fast the machine is."""
         patch.setattr(database, "monotonic", self._monotonic)
         patch.setattr(write_queue, "monotonic", lambda: self._waited)
-        patch.setattr(claim, "monotonic", lambda: 0.0)
+        patch.setattr(held_claim, "monotonic", lambda: 0.0)
         patch.setattr(engine_calls, "monotonic", lambda: 0.0)
         # When the log is looked at depends on the machine's clock, and its size on earlier plays.
         patch.setattr(WriteAheadLog, "is_full", lambda _: self.scheduler.chance.random() < 0.005)

@@ -4,8 +4,8 @@ import json
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.store.claims import claim as current
-from dura.store.claims.claim import claim_of
+from dura.store.claim_state import held_claim as current
+from dura.store.claim_state.held_claim import claim_of
 from simulations.interleavings.call import (
     LEASE,
     Call,

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, EngineError, StoreBusy
-from dura.store.claims import claim
+from dura.store.claim_state import held_claim
 from dura.store.scheduling import schedules
 from simulations.interleavings import calls
 from simulations.interleavings.call import Call, Reference
@@ -180,10 +180,10 @@ class Play:
         self.before, self.moment = read(stage.other), stage.clock.moment
         # A server's sequences go on from one play to the next.
         self.before.births = 1000 + max((run.born for _, run in self.before.runs()), default=0)
-        self.claims = dict(claim._claims)
-        self.held = [claim.find_claim(*key) for key in self.claims]
+        self.claims = dict(held_claim._claims)
+        self.held = [held_claim.find_claim(*key) for key in self.claims]
         for _, run in self.before.runs():
-            run.lease_seconds = claim.find_claim(run.run_id, run.token).lease_seconds
+            run.lease_seconds = held_claim.find_claim(run.run_id, run.token).lease_seconds
         self.reference = pickle.dumps(Reference(self.before, self.moment))
 
     def meet(self, seed: str) -> list[Made]:
@@ -192,8 +192,8 @@ class Play:
         stage.restore(self.kept)
         stage.clock.moment = self.moment
         # What is remembered of claims was in another play, too.
-        claim._claims.clear()
-        claim._claims.update(self.claims)
+        held_claim._claims.clear()
+        held_claim._claims.update(self.claims)
         for held in self.held:
             held.engine_calls.returned.clear()
             held.ended = None

@@ -11,7 +11,7 @@ from unittest.mock import patch
 from dura import AsyncContext, DurableEngine, GiveUp, Step, current_context
 from dura.app.async_handler import AsyncHandler
 from dura.db.settlement import Settlement
-from dura.store.claims.claim import Claim, current
+from dura.store.claim_state.held_claim import Claim, current
 from dura.testing import Sandbox
 from simulations.orders.shop import DeclinedError, ShopWithoutRecalls
 

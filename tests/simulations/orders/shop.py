@@ -8,7 +8,7 @@ from random import Random
 from typing import ClassVar, Final
 
 from dura import AsyncContext, Dura, GiveUp, RetryStrategy, Step, StepFailed, TaskFailed
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.testing import Sandbox
 from support.scenarios.kinds import task_of
 

@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 from dura import ClaimedTask, EngineError
 from dura.base.store_address import is_server
 from dura.db.settlement import Settlement
-from dura.store.claims import claim
+from dura.store.claim_state import held_claim
 from dura.store.claims.claim_runs import ClaimRequest
 from dura.store.waits import events as event_store
 from simulations.reference_model import outside, steps, tasks
@@ -96,7 +96,7 @@ class CrowdMoves(TaskMoves):
                 self.claims.append(outcome[1])
         if has_turn:
             # A worker takes its turn when its handler has ended: nobody holds that claim again.
-            for held in starmap(claim.find_claim, list(claim._claims)):
+            for held in starmap(held_claim.find_claim, list(held_claim._claims)):
                 held.engine_calls.forget_steps()
 
     def crowded(self, calls: list[Callable[[], Any]]) -> list[Any]:

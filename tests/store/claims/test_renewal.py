@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dura import ClaimedTask, DurableEngine, LeaseLost, process_task, run_workers
-from dura.store.claims.claim import find_claim
+from dura.store.claim_state.held_claim import find_claim
 from dura.store.steps.checkpoints import Result, keep_all
 from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock

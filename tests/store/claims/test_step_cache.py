@@ -11,8 +11,8 @@ import pytest
 
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, process_task
 from dura.db.transaction import claims_version
-from dura.store.claims import claim as claims
-from dura.store.claims import engine_calls
+from dura.store.claim_state import engine_calls
+from dura.store.claim_state import held_claim as claims
 from support.stores.claims import claim, holding, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain, rows, trace

@@ -9,8 +9,8 @@ from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
 from dura.records.discrepancy_kinds import DiscrepancyKind
+from dura.store.claim_state.held_claim import claim_of
 from dura.store.claims import settle_and_claim
-from dura.store.claims.claim import claim_of
 from dura.store.steps import discrepancies, step_attempts
 from dura.store.steps.checkpoints import Holder
 from dura.store.steps.discrepancies import NewDiscrepancy

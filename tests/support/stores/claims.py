@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine
-from dura.store.claims.claim import claim_of, current
+from dura.store.claim_state.held_claim import claim_of, current
 
 
 def claim(engine: DurableEngine, **wanted: Any) -> ClaimedTask:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 from dura import AsyncContext, Context, Dura, RetryStrategy, Step
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.testing import UnsafeDeploy, check_deploy
 from dura.workers.background import slow_task_report
 from support.processes.waiting import wait_until

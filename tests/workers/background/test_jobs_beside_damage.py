@@ -6,7 +6,7 @@ import pytest
 
 from dura import Dura, DurableEngine, Rate
 from dura.app.periodic_jobs import Pacer
-from dura.store.claims.claim import claim_of
+from dura.store.claim_state.held_claim import claim_of
 from dura.workers.background import progress_and_log_buffer
 from dura.workers.leases import Leases
 from support.processes.waiting import wait_until

@@ -39,7 +39,7 @@ from dura.errors import InvalidValue, TransactionError, shown
 from dura.parsing.durations import Duration
 from dura.records import FullTaskInfo, OpenQuestion
 from dura.records.step_outcomes import Stored
-from dura.store.claims.claim import with_replay_keys
+from dura.store.claim_state.held_claim import with_replay_keys
 from dura.store.operators.task_with_run import Seen
 from dura.store.queries.task_info import full_info
 from dura.store.spawning.insert_tasks import insert_for_callers

@@ -20,7 +20,7 @@ from dura.base.system.processes.processes import at_fork
 from dura.db.concurrency.async_thread_pools import on_own_thread, start_on_own_thread
 from dura.engine import DurableEngine
 from dura.errors import EngineError
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.store.queries.engine_queries import ended
 lazy from dura.workers.django_connections import call_and_close
 

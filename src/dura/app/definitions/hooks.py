@@ -17,7 +17,7 @@ from dura.base.log import logger_of
 from dura.base.runtime.context_managers import is_refused_traceback
 from dura.errors import InvalidValue, shown
 from dura.records import FullTaskInfo
-from dura.store.claims.claim import is_dry_run
+from dura.store.claim_state.held_claim import is_dry_run
 from dura.store.spawning.new_task import NewTask
 from dura.values.stored_json import decode
 

@@ -44,7 +44,7 @@ from dura.records.action_previews import Plan
 from dura.records.dry_run import DeployReport, FindingKind, Judgement
 from dura.records.step_outcomes import Ending, History, child_in, group_in
 from dura.redaction import Redaction
-from dura.store.claims.claim import Claim, TaskSettings, claim_of, current, is_dry_run
+from dura.store.claim_state.held_claim import Claim, TaskSettings, claim_of, current, is_dry_run
 from dura.store.operators.action_preview import plan_again, plan_requeue
 from dura.store.operators.outcomes_to_forget import Past, Rewind
 from dura.store.operators.task_with_run import read_tasks

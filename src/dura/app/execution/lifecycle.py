@@ -22,7 +22,7 @@ from dura.errors import (
     StoreError,
     WorkflowSuspended,
 )
-from dura.store.claims.claim import Claim, ClaimEnd
+from dura.store.claim_state.held_claim import Claim, ClaimEnd
 from dura.store.queries import engine_queries
 
 

@@ -30,8 +30,8 @@ from dura.records.step_outcomes import (
     Stored,
     UndoChanges,
 )
-from dura.store.claims.claim import Claim, ClaimEnd
-from dura.store.claims.engine_calls import CACHE_SECONDS
+from dura.store.claim_state.engine_calls import CACHE_SECONDS
+from dura.store.claim_state.held_claim import Claim, ClaimEnd
 from dura.store.claims.fencing import NO_LONGER_HELD, check_held, require_held
 from dura.store.claims.outage_retry import OutageRetries
 from dura.store.queries import engine_queries

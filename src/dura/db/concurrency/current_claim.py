@@ -4,7 +4,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 claim_variable: Final[ContextVar[Any]] = ContextVar("dura_current_claim", default=None)
-"""The variable that `dura.store.claims.claim` exports as `current`, with its type."""
+"""The variable that `dura.store.claim_state.held_claim` exports as `current`, with its type."""
 
 
 def note_transaction(count: int = 1) -> None:

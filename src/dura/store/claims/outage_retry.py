@@ -13,7 +13,7 @@ from typing import Final
 from dura.db.backend import Backend, RefusedError, TooSlow
 from dura.db.transaction import Transaction
 from dura.errors import CommitUnknown, NotStorable, StoreBusy, StoreError, StoreMoved, StoreTooNew
-from dura.store.claims.claim import find_claim
+from dura.store.claim_state.held_claim import find_claim
 from dura.store.claims.fencing import NO_LONGER_HELD, require_held
 from dura.store.claims.leases import renew_lease
 

@@ -23,8 +23,8 @@ from dura.db.tables.moved_marker import STORED_MARK
 from dura.db.transaction import Transaction, claims_version
 from dura.errors import UNREADABLE, DamagedValue, EngineError, StoreError, raised_by_dura
 from dura.records import ClaimedTask
+from dura.store.claim_state.held_claim import find_claim, is_received, register_claim
 from dura.store.claims import claim_runs
-from dura.store.claims.claim import find_claim, is_received, register_claim
 from dura.store.claims.claim_runs import ClaimRequest, ClaimRow, Outlook, has_pending, kind_of, read_params
 from dura.store.claims.fencing import NO_LONGER_HELD, require_held
 from dura.store.claims.settle import complete, complete_all, defer, fail_settled, give_back

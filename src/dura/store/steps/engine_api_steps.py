@@ -12,7 +12,7 @@ from dura.db.damaged_values import decoded_value
 from dura.db.transaction import claims_version
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StepConflict, StoreError, WorkflowSuspended
 from dura.records.step_outcomes import Stored
-from dura.store.claims.claim import (
+from dura.store.claim_state.held_claim import (
     CUT_OFF,
     Claim,
     ClaimEnd,

@@ -11,7 +11,7 @@ from typing import Final
 from dura.base.clock import add_seconds
 from dura.base.log import Stack, logger_of
 from dura.db.backend import Backend
-from dura.store.claims.claim import Claim, current
+from dura.store.claim_state.held_claim import Claim, current
 from dura.workers.background.read_stack import frames_of, next_stack_age, stack_of
 
 logger = logger_of("dura.workers")

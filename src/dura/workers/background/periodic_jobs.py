@@ -25,8 +25,8 @@ from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import DamagedValue, EngineError, NotStorable, StoreBusy
 from dura.records import ClaimedTask
+from dura.store.claim_state.held_claim import Claim, find_claim
 from dura.store.claims import deadlines
-from dura.store.claims.claim import Claim, find_claim
 from dura.store.claims.fencing import live_claims
 from dura.store.claims.wake_due_runs import is_more_than_a_batch_due, promote_due
 from dura.store.queries.task_info import full_info

@@ -25,8 +25,8 @@ from dura.db.backend import PATIENCE
 from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
+from dura.store.claim_state.held_claim import Claim, current
 from dura.store.claims import fencing
-from dura.store.claims.claim import Claim, current
 from dura.store.steps.task_history import read_log
 from dura.values.stored_json import encode
 

@@ -16,10 +16,10 @@ from typing import Any, Final
 from dura.base.clock import add_seconds
 from dura.base.log import Once, logger_of
 from dura.db.backend import PATIENCE
-from dura.store.claims.claim import Claim
+from dura.store.claim_state.held_claim import Claim
+from dura.store.claim_state.running_handler import ExecutingStep
 from dura.store.claims.crash_blame import stack_requests
 from dura.store.claims.pool_registry import StaleThread, ended_claims, report_stale
-from dura.store.claims.running_handler import ExecutingStep
 from dura.workers.background.progress_and_log_buffer import note_activity
 from dura.workers.background.read_stack import STACK_SECONDS, next_stack_age, sleep_of, stack_of
 from dura.workers.pool_state import PoolState

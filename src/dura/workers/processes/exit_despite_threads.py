@@ -28,7 +28,7 @@ from weakref import WeakKeyDictionary
 from dura.base.log import logger_of
 from dura.base.system.cpython_internals import give_up_on_threads, is_known_python, wait_for_threads
 from dura.db.backend import Backend
-from dura.store.claims.claim import Claim, stop_if_cut_off
+from dura.store.claim_state.held_claim import Claim, stop_if_cut_off
 from dura.workers.processes.stop_signals import note_kill
 
 logger = logger_of("dura.workers")

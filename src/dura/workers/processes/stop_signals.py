@@ -32,7 +32,7 @@ from dura.base.system.processes.signals import (
     restore_mask,
 )
 from dura.errors import EngineError, RetryAfter, raised_by_dura
-from dura.store.claims.claim import Claim
+from dura.store.claim_state.held_claim import Claim
 from dura.workers.exception_text import chain_of
 
 ECHO_SECONDS: Final = 0.2

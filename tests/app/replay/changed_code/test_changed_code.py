@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, EventTimeout, Step
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.testing import Sandbox
 from support.stores.stores import rows
 

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.workers.background import slow_task_report
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of

@@ -24,7 +24,7 @@ from dura import (
     process_task,
 )
 from dura.db.tables import catalog
-from dura.store.claims.claim import claim_of
+from dura.store.claim_state.held_claim import claim_of
 from dura.testing import check_deploy
 from dura.testing.sandbox import _run_async
 from dura.workers.run_handler import settle

@@ -16,7 +16,7 @@ from dura.monitor.format.cells import plain
 from dura.monitor.format.table import CellContext, Table
 from dura.monitor.lists.tasks.leases_and_sleepers import LEASES, SLEEPING
 from dura.records import StepInProgress, Want
-from dura.store.claims.claim import Claim, claim_of
+from dura.store.claim_state.held_claim import Claim, claim_of
 from dura.testing import Sandbox
 from dura.workers.background import progress_and_log_buffer, slow_task_report
 from dura.workers.background.read_stack import stack_of

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, TaskFailed
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 

@@ -35,8 +35,8 @@ from dura.base.store_address import is_server
 from dura.db.backend import Backend
 from dura.db.damaged_values import columns_of
 from dura.db.sqlite.schema.versions import newest_schema
+from dura.store.claim_state.held_claim import claim_of
 from dura.store.claims import settle_and_claim
-from dura.store.claims.claim import claim_of
 from dura.store.maintenance.copy_store import Copy
 from dura.store.operators.audit_log import Actor
 from dura.store.statistics import time_series

@@ -14,7 +14,7 @@ from dura.base.reserved_names import LIMIT_EVENT, RATE_EVENT, end_of_task
 from dura.db.postgres.connect import Server
 from dura.db.postgres.connection_pool import LOCK_SECONDS
 from dura.db.write_queue import WriteQueue, WriteRequest
-from dura.store.claims.claim import claim_of
+from dura.store.claim_state.held_claim import claim_of
 from dura.store.claims.claim_runs import ClaimRequest
 from dura.store.claims.settle_and_claim import Turn, settle_and_claim
 from dura.store.waits.waits import Wait, resolve_waits_or_park
@@ -41,7 +41,11 @@ def proxy(server, path, engine):
 @pytest.fixture
 def app(proxy, clock, monkeypatch):
     # What these modules remember expires by the monotonic clock, and then costs another round trip.
-    for module in ("app.execution.store_access", "store.claims.claim", "store.claims.engine_calls"):
+    for module in (
+        "app.execution.store_access",
+        "store.claim_state.held_claim",
+        "store.claim_state.engine_calls",
+    ):
         monkeypatch.setattr(f"dura.{module}.monotonic", lambda: 0.0)
     monkeypatch.setattr("dura.db.postgres.listen_and_liveness.NOTIFY_SECONDS", 3600.0)
     with closing(DurableEngine(proxy.address, clock=clock)) as remote:

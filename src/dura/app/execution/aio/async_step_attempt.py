@@ -23,7 +23,7 @@ from dura.base.clock import monotonic
 from dura.base.runtime.threads import is_on_borrowed_loop
 from dura.base.system.processes.subprocesses import end_with_descendants
 from dura.records.step_outcomes import Stored
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.store.waits.waits import Wait
 from dura.workers import django_connections, django_locale
 from dura.workers.aio.async_store_calls import Call, StoreCalls

@@ -40,7 +40,7 @@ from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
 from dura.errors import GiveUp, StoreError
 from dura.records.step_outcomes import CANCELLED, TIMED_OUT, Entry, Stored
-from dura.store.claims.running_handler import Listening
+from dura.store.claim_state.running_handler import Listening
 from dura.store.steps.checkpoints import keep_all
 from dura.store.steps.task_history import outcomes_of
 from dura.store.waits.waits import ENDS_BY_TIME, Look, Wait

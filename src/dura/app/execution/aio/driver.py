@@ -34,7 +34,7 @@ from dura.base.clock import monotonic
 from dura.base.log import logger_of
 from dura.db.settlement import Settlement
 from dura.errors import PoolFailed
-from dura.store.claims.claim import is_dry_run
+from dura.store.claim_state.held_claim import is_dry_run
 from dura.workers.aio.async_store_calls import Call
 from dura.workers.aio.event_loop import Host, ObservedLoop, observer
 from dura.workers.aio.serving_hooks import ServingHooks

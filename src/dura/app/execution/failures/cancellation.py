@@ -13,7 +13,7 @@ from dura.base.log import logger_of
 from dura.db.connection import Connection
 from dura.db.transaction import claims_version
 from dura.errors import InvalidRunState, StoreError, TaskCancelledError
-from dura.store.claims.claim import Claim, ClaimEnd, current, is_dry_run
+from dura.store.claim_state.held_claim import Claim, ClaimEnd, current, is_dry_run
 from dura.store.claims.fencing import NO_LONGER_HELD, is_first_claim
 from dura.store.queries import engine_queries
 from dura.store.steps import checkpoints

@@ -42,7 +42,7 @@ from dura.errors import (
     TaskCancelledError,
 )
 from dura.retry import RetryStrategy, delay_seconds
-from dura.store.claims.claim import Claim, ClaimEnd
+from dura.store.claim_state.held_claim import Claim, ClaimEnd
 from dura.store.claims.deadlines import message_for
 from dura.store.claims.fencing import NO_LONGER_HELD
 from dura.store.claims.outage_retry import is_outage, may_recur

@@ -22,7 +22,7 @@ from dura.base.runtime.locks import Lock
 from dura.base.system.cpython_internals import current_frame
 from dura.errors import EngineError
 from dura.records.step_outcomes import Entry
-from dura.store.claims.claim import ClaimEnd
+from dura.store.claim_state.held_claim import ClaimEnd
 from dura.store.waits.streams import BETWEEN_STEPS
 from dura.workers import django_connections
 from dura.workers.run_handler import settle

@@ -23,8 +23,8 @@ from dura.errors import EngineError, StoreError, Unfit
 from dura.records import FullTaskInfo
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.records.step_outcomes import Owed
+from dura.store.claim_state.held_claim import ClaimEnd
 from dura.store.claims import settle
-from dura.store.claims.claim import ClaimEnd
 from dura.store.claims.deadlines import with_waits
 from dura.store.claims.fencing import is_first_claim
 from dura.store.queries import engine_queries

@@ -15,7 +15,7 @@ from dura.app.replay.replay import Replay
 from dura.app.replay.spawn_matching import ByParams, Spawn
 from dura.base.log import logger_of
 from dura.base.states import OutcomeKind
-from dura.store.claims.claim import Claim
+from dura.store.claim_state.held_claim import Claim
 from dura.store.spawning import child_tasks
 from dura.store.spawning.child_tasks import Effect
 from dura.store.waits.messages import NewMessage, sent_by_same

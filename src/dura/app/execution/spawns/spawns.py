@@ -40,7 +40,7 @@ from dura.errors import (
     Unfit,
 )
 from dura.records.step_outcomes import StepRole, Stored, of_spawn, of_write
-from dura.store.claims.claim import Claim
+from dura.store.claim_state.held_claim import Claim
 from dura.store.queries.engine_queries import has_key
 from dura.store.spawning import child_tasks
 from dura.store.spawning.child_tasks import BATCH, Insert, NewChild

@@ -39,7 +39,7 @@ from dura.errors import EventTimeout, StepFailed, TaskFailed, Unfit
 from dura.records.code_change import CallKind, CodeChange
 from dura.records.constants import NOT_STEPS
 from dura.records.step_outcomes import Numbered, StepRole, child_in
-from dura.store.claims.claim import Claim
+from dura.store.claim_state.held_claim import Claim
 from dura.store.steps.task_history import keep_place, name_and_key
 from dura.store.waits.messages import NewMessage
 lazy from dura.app.definitions.code_checksums import OwnCode

@@ -40,8 +40,8 @@ from dura.records.step_outcomes import (
     Provenance,
     Stored,
 )
+from dura.store.claim_state.held_claim import Claim
 from dura.store.claims import fencing
-from dura.store.claims.claim import Claim
 from dura.store.claims.fencing import NO_LONGER_HELD
 from dura.store.claims.leases import renew_lease
 from dura.store.claims.outage_retry import LastingError, may_recur

@@ -19,7 +19,7 @@ from dura.app.execution.calling_code import current_attempt
 from dura.app.execution.execution import Execution
 from dura.base.runtime.locks import Lock
 from dura.errors import NotStorable, Unfit
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.store.waits.messages import NewMessage
 from dura.workers.django_connections import atomic_depth
 

@@ -24,7 +24,7 @@ from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import StoreError, TaskCancelledError
 from dura.records.step_outcomes import Stored
-from dura.store.claims.claim import Claim, ClaimEnd
+from dura.store.claim_state.held_claim import Claim, ClaimEnd
 from dura.store.queries import engine_queries
 from dura.store.scheduling.concurrency_limits import is_slot_wanted
 from dura.store.steps import checkpoint_rows, once_steps, step_attempts, task_history

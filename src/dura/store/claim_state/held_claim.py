@@ -3,13 +3,10 @@
 `process_task` sets the claim, so that a handler's calls need not pass a claim token. The claim is kept in a
 context variable. Threads that a handler starts do not inherit it, and must pass `claim_token=` or run under
 `contextvars.copy_context()`. The same is true on free-threaded Python: see `_keep_threads_from_inheriting`.
-
-The protocols in this module describe objects of higher layers, which this module must not import.
 """
 
 import sys
-from collections import Counter
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
@@ -18,126 +15,21 @@ from functools import partial, wraps
 from os import getpid
 from threading import Thread
 from time import monotonic
-from typing import Any, ClassVar, Final, NamedTuple, Protocol
+from typing import Any, ClassVar, Final, NamedTuple
 from weakref import ref
-lazy import asyncio
 
 from dura.db.backend import Backend
 from dura.db.concurrency.current_claim import claim_variable
-from dura.records import ClaimedTask, TaskRef
+from dura.records import ClaimedTask
 from dura.records.step_outcomes import Provenance
+from dura.store.claim_state.engine_calls import CACHE_SECONDS, EngineCalls, StepCache
+from dura.store.claim_state.execution_protocol import Run
+from dura.store.claim_state.pool_protocol import Pool
+from dura.store.claim_state.running_handler import RunningHandler
 from dura.store.claims.claim_runs import ClaimRow
-from dura.store.claims.engine_calls import CACHE_SECONDS, EngineCalls, StepCache
 from dura.store.claims.leases import next_renewal
-from dura.store.claims.running_handler import RunningHandler
 from dura.store.spawning.new_task import NewTask
 from dura.store.steps.checkpoints import Holder, Result
-
-
-class Supervised(Protocol):
-    """The interface through which a run uses the supervision of its process (`supervisor_protocol`)."""
-
-    seconds_to_end: float
-    is_too_large: bool
-    overtime_until: float
-    begun: Counter[str]
-
-    def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
-        """Record that dura has stopped waiting for a task's code, which is still executing."""
-
-    def note_return(self, key: Hashable) -> None:
-        """Record that the abandoned code with this key has returned."""
-
-    def note_timeout(self, key: Hashable, task: ClaimedTask, step: str | None, seconds: float | None) -> None:
-        """Record that a call with a timeout of `seconds` begins or, if `seconds` is None, that it has ended."""
-
-    def ignores_timeout(self, task: ClaimedTask) -> bool:
-        """Whether the process is being replaced while a call of this task ignores its timeout."""
-
-
-class Pool(Protocol):
-    """The interface through which a handler uses the worker pool that runs it."""
-
-    supervision: Supervised | None
-
-    @property
-    def renews_leases(self) -> bool:
-        """Whether the pool renews leases in the background, as the pools of a `Dura` application do."""
-
-    def abandon(self, task: ClaimedTask) -> None:
-        """Start a new thread for the worker, if the claim on `task` has ended and the handler's thread hangs."""
-
-    def is_stopping(self) -> bool:
-        """Return whether the pool is shutting down gracefully."""
-
-    def is_full(self) -> bool:
-        """Return whether an async run is waiting for a free concurrency slot."""
-
-    def event_loop(self) -> asyncio.AbstractEventLoop | None:
-        """Return the event loop for the pool's async runs, or None if the pool cannot have one."""
-
-    def seconds_to_wait_in_place(self) -> float:
-        """Return how many seconds a sync run may hold its worker while it waits; 0 if the pool needs the worker."""
-
-    def wait_in_place(self, seconds: float, is_over: Callable[[], bool]) -> None:
-        """Block the worker for at most `seconds`, until `is_over()` is true or the pool needs the worker.
-
-        `is_over` is called after commits.
-        """
-
-
-class RunLifecycle(Protocol):
-    """How far the execution of an `@app.task` function has come."""
-
-    stopped: bool
-    """Whether this execution has ended, so that any further call of the context raises `Stop`."""
-    is_released: bool
-    """Whether the task's function has ended."""
-
-    def pause(self) -> BaseException:
-        """End the run so that a worker resumes it. Returns the exception that ends the function."""
-
-    def expire(self) -> None:
-        """End the run, because its deadline has passed. It does not block, and may be called again."""
-
-
-class RunCaller(Protocol):
-    """Where in such an execution the calling code is."""
-
-    def is_replayed(self) -> bool:
-        """Whether the calling code is between the steps of a task with a context."""
-
-
-class RunSpawns(Protocol):
-    """The spawns of such an execution."""
-
-    def keyed(self, new: NewTask) -> NewTask:
-        """Return `new` with an idempotency key, if the same call in a later run must not spawn the task again."""
-
-
-class Run(Protocol):
-    """The interface through which a worker uses the `Execution` of an `@app.task` function."""
-
-    @property
-    def lifecycle(self) -> RunLifecycle:
-        """Whether the execution has ended."""
-
-    @property
-    def caller(self) -> RunCaller:
-        """Where the calling code is."""
-
-    @property
-    def spawns(self) -> RunSpawns:
-        """The execution's spawns."""
-
-    def spawn_by_name(self, engine: Any, tasks: list[NewTask], insert: Any) -> list[TaskRef] | None:
-        """Make the spawns of `engine` between steps, or return None if the calling code is anywhere else."""
-
-    def require_step(self, call: str) -> None:
-        """Raise `InvalidValue` if the calling code is between steps, where each replay would repeat `call`."""
-
-    def report(self) -> None:
-        """Call the final hooks, if the task has ended. It raises nothing."""
 
 
 class ClaimEnd(StrEnum):
