@@ -17,10 +17,10 @@ from dura.db.damaged_values import any_text, fetch
 from dura.db.transaction import Transaction
 from dura.errors import UNREADABLE, DeadlineExceeded, raised_by_dura
 from dura.store.claims.crash_blame import Spare
+from dura.store.claims.expired_leases import reclaim_expired
 from dura.store.claims.fencing import HAS_BEGUN
 from dura.store.claims.pool_registry import SILENT_SECONDS
 from dura.store.claims.settle import fail, undo_first
-from dura.store.claims.wake_due_runs import reclaim_expired
 from dura.store.operators.task_with_run import Task, find_task
 from dura.store.steps import failure_reasons, step_attempts
 from dura.store.waits.waits import completed

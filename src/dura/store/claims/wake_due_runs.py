@@ -1,7 +1,4 @@
-"""Makes runs pending when their leases expire or their sleep ends.
-
-A run whose lease has expired does not use up an attempt. It fails after more than `max_reclaims` crashes (see
-`store/claims/crash_blame.py`).
+"""Makes runs pending when their sleep ends. The same check calls `expired_leases.py` for the running ones.
 
 While there are pending runs, workers check for due runs only every 50 ms, so a sleeping run of a higher
 priority may start that much later. Each check wakes one batch. If more runs are due, a busy pool wakes them
@@ -21,7 +18,8 @@ from dura.db.connection import Connection
 from dura.db.statement import with_fragments
 from dura.db.transaction import Transaction
 from dura.errors import NotStorable
-from dura.store.claims.crash_blame import ExpiredLease, Spare, record_deaths
+from dura.store.claims import expired_leases
+from dura.store.claims.crash_blame import Spare
 from dura.store.claims.fencing import has_begun
 from dura.store.claims.settle import fail, undo_first
 from dura.store.maintenance.resumable_jobs import Chore
@@ -35,7 +33,7 @@ _TASK_ID_COLUMN: Final = 1
 """Index of the task id in the rows that this module reads with `locked_rows`."""
 
 _BATCH: Final = 200
-"""Maximum number of expired leases, and of sleeping runs, that one call makes pending."""
+"""Maximum number of sleeping runs that one call makes pending."""
 
 _MAX_LOCKED_TRIES: Final = 20
 """Maximum number of `_UNFINISHED` rows, and of batches of sleeping runs, that one call tries.
@@ -55,18 +53,6 @@ IS_ANYTHING_DUE: Final = f"""EXISTS (
     OR EXISTS ({_UNFINISHED})
 """  # noqa: S608 - a constant
 """SQL for whether `make_due` has work. Both parameters are the time. `hot_path.sql` repeats it."""
-
-_TAKE_BACK: Final = """
-    UPDATE runs SET reclaims = reclaims + 1,
-        lost = '{"at":"' || :now || '","worker":' || json_quote(substr(claimed_by, 1, 500)) || '}',
-        available_at = min(min(claim_expires_at, :now), COALESCE((
-            SELECT p.available_at FROM runs p INDEXED BY runs_pending
-            WHERE p.state = 'pending' AND p.queue = runs.queue AND p.priority = runs.priority
-                ORDER BY p.available_at LIMIT 1
-        ), :now))
-    WHERE run_id = :run
-"""
-"""Records a reclaim, and backdates the run so that it is claimed first within its queue and priority."""
 
 _NEEDED_KEY: Final = "CASE WHEN t.has_place IS NULL THEN t.limit_key END"
 
@@ -118,8 +104,8 @@ def make_due(tx: Transaction, spares: Iterable[Spare] = ()) -> bool:
 
     Return whether there may be more to do.
     """
-    reclaimed, promoted = reclaim_expired(tx, spares), promote_due(tx)
-    return _continue(tx) or reclaimed == _BATCH or promoted >= _BATCH
+    reclaimed, promoted = expired_leases.reclaim_expired(tx, spares), promote_due(tx)
+    return _continue(tx) or reclaimed == expired_leases.BATCH or promoted >= _BATCH
 
 
 def _continue(tx: Transaction) -> bool:
@@ -145,51 +131,6 @@ def seconds_until_due(connection: Connection, now: str) -> float | None:
     if never:
         raise ValueError(_DAMAGED_TIME)
     return None if due is None else seconds_between(now, due)
-
-
-def reclaim_expired(tx: Transaction, spares: Iterable[Spare] = ()) -> int:
-    """Make one batch of runs with expired leases pending, earliest first, and return how many were handled.
-
-    A run that has crashed more than `max_reclaims` times fails instead.
-    """
-    expired = tx.locked_rows(
-        with_fragments(
-            f"""
-        SELECT {RUN_COLUMNS}, r.claimed_by, r.claim_expires_at, r.reclaims, t.max_reclaims
-        FROM runs r INDEXED BY runs_running @join_to_lock tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'running' AND r.claim_expires_at <= ?
-        ORDER BY r.claim_expires_at, r.rowid LIMIT +? @skip_locked
-        """  # noqa: S608 - constants
-        ),
-        (tx.now, _BATCH),
-        task=_TASK_ID_COLUMN,
-        skip=True,
-    )
-    leases = [ExpiredLease(run_id, worker, end, reclaims) for run_id, *_, worker, end, reclaims, _ in expired]
-    if leases and (spared := {run_id for spare in set(spares) for run_id in spare(tx, leases)}):
-        expired = [row for row in expired if row[0] not in spared]
-        leases = [lease for lease in leases if lease.run_id not in spared]
-    tx.invalidates_claims |= bool(expired)
-    crashes = record_deaths(tx, leases) if leases else {}
-    left = 0
-    for *facts, worker, _, _, max_reclaims in expired:
-        run = Run(*facts)
-        run.check_types()
-        if max_reclaims is not None and crashes.get(run.run_id, 0) > max_reclaims:
-            reason = _poison_reason(crashes[run.run_id], max_reclaims, worker)
-            left += not tx.unless_locked(partial(_fail_expired, tx, run, reason))
-        else:
-            count_reclaim(tx, run)
-            make_pending(tx, run, State.RUNNING)
-    return len(expired) - left
-
-
-def count_reclaim(tx: Transaction, run: Run) -> None:
-    """Record that a run is taken from its worker, and move it ahead of the other pending runs.
-
-    Call this before making the run pending or failing it.
-    """
-    tx.execute(_TAKE_BACK, {"now": tx.now, "run": run.run_id})
 
 
 def promote_due(tx: Transaction) -> int:
@@ -228,24 +169,6 @@ def is_more_than_a_batch_due(connection: Connection, now: str) -> bool:
         (now,),
     )
     return bool(found.fetchall())
-
-
-def _fail_expired(tx: Transaction, run: Run, reason: str) -> None:
-    count_reclaim(tx, run)
-    fail(tx, run, reason, retryable=False)
-
-
-def _poison_reason(reclaims: int, max_reclaims: int, worker: str) -> str:
-    return json.dumps(
-        {
-            "type": "PoisonRun",
-            "message": f"the lease of this attempt ran out {reclaims} time(s), more than max_reclaims={max_reclaims} "
-            f"allows; the last worker to hold it was {worker}. Its process was killed or hung each time: "
-            "check that worker's log for out-of-memory kills, crashes and calls that exceeded their "
-            "timeout, then requeue the task. If the task has run undo steps, a requeue repeats all its "
-            "steps.",
-        }
-    )
 
 
 def _wake_with_limits(tx: Transaction, keys: Mapping[Run, str]) -> list[Run]:

@@ -15,8 +15,8 @@ from dura.db.transaction import Transaction
 from dura.errors import ActionRefused
 from dura.records import BulkAction, SentMessage, TaskRef
 from dura.records.discrepancy_kinds import DiscrepancyKind
+from dura.store.claims.expired_leases import count_reclaim
 from dura.store.claims.fencing import require_held
-from dura.store.claims.wake_due_runs import count_reclaim
 from dura.store.operators.audit_log import Actor, record, record_bulk
 from dura.store.operators.task_with_run import Seen, find_as_seen, other_claim
 from dura.store.scheduling import concurrency_limits, rate_limits

@@ -39,6 +39,7 @@ def test_claims_pass_more_locked_tasks_than_one_batch_has(
     engine: DurableEngine, path: str, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dura.store.claims.wake_due_runs._BATCH", 1)
+    monkeypatch.setattr("dura.store.claims.expired_leases.BATCH", 1)
     locked = {started(engine).task_id, spawn(engine), spawn(engine, available_after=timedelta(seconds=1))}
     with plain(path) as holder:
         holder.execute("BEGIN")

@@ -104,6 +104,7 @@ def test_no_statement_reads_a_whole_table_or_sorts(path: Path, clock: ManualCloc
     [
         "claims/claim_runs",
         "claims/wake_due_runs",
+        "claims/expired_leases",
         "claims/claim_by_name",
         "scheduling/concurrency_limits",
         "scheduling/rate_limits",
