@@ -294,7 +294,7 @@ def settle(claim: Claim, settlement: Settlement | None) -> None:
 def report_end(claim: Claim) -> None:
     """Call the final hooks of a run whose outcome is stored."""
     if (run := claim.run) is not None:
-        claim.run = None  # Break the reference cycle between the run and its claim.
+        claim.detach_run()
         copy_context().run(run.report)
         claim.let_go()
 
@@ -327,7 +327,7 @@ def run_handler(
             claim.enter(executing, engine.database.stopwatch())
             if "django.db" in sys.modules:
                 django_connections.renew()
-                claim.handler.outer_atomics = django_connections.atomic_depth()
+                claim.handler.note_outer_atomics(django_connections.atomic_depth())
             if task.reclaims:
                 _allow_for_overrun(engine, claim)
             result = variables.run(handler, engine, task)

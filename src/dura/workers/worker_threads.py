@@ -400,7 +400,7 @@ class WorkerThreads:
     def _leave_behind(self, earlier: set[threading.Thread], deadline: float, patience: float | None) -> None:
         """Prepare the process's exit. `patience` is for `give_back`, or None if all runs have finished."""
         for claim in self._pool_state.executing.copy():
-            claim.has_outlived_pool = True  # It stores nothing more once Python starts to exit.
+            claim.note_outlived_pool()  # It stores nothing more once Python starts to exit.
         abandon_threads(earlier, deadline, unfinished=patience is not None)
         if patience is not None:
             # This is registered last so that it runs first. Otherwise a run would fail when a later exit

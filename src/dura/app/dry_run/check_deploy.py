@@ -397,9 +397,9 @@ class Runner:
             params=decode(position.params), claim_token=0, queue=position.queue,
         )  # fmt: skip
         claim = claim_of(self._engine.database, task)
-        claim.policy, claim.ending = trace, position.ending
-        claim.settings = TaskSettings(meta=position.meta, defaults=position.defaults)
-        claim.handler.outer_atomics = atomic_depth()
+        settings = TaskSettings(meta=position.meta, defaults=position.defaults)
+        claim.begin_dry_run(trace, position.ending, settings)
+        claim.handler.note_outer_atomics(atomic_depth())
         try:
             with suppress(Stop):
                 copy_context().run(self._call, claim, trace)

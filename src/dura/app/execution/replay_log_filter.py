@@ -152,6 +152,11 @@ class ReplayLog:
                 handle()
 
 
+def read_stored_log(run: Execution) -> None:
+    """Read the task's stored log now, so that `ReplayLog` need not do so on an event loop."""
+    run.parts[StoredLog] = StoredLog(run.engine, run.claim.task.task_id)
+
+
 def _reports_own_error(record: logging.LogRecord) -> bool:
     """Return whether a log record is about an exception that was really raised in this run.
 

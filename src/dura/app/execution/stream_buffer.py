@@ -215,7 +215,7 @@ at_fork(after_in_child=_writers.clear)
 def _writer_for(database: Backend) -> _Writer:
     if (writer := _writers.get(database)) is None:
         writer = _writers.setdefault(database, _Writer())
-        database.at_pool_end.append(partial(writer.wait, _POOL_END_SECONDS))
+        database.call_at_pool_end(partial(writer.wait, _POOL_END_SECONDS))
     return writer
 
 

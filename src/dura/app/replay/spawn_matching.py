@@ -19,7 +19,7 @@ does anything new, or ends. A send, and any call in a transaction, has to be dec
 """
 
 import json
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -146,7 +146,7 @@ class SpawnMatcher:
 
     def __init__(self, replay: Replay) -> None:
         self.undecided: dict[Series, list[Spawn]] = {}
-        self.repeated: dict[tuple[str, str], list[Call]] = {}
+        self._repeated: dict[tuple[str, str], list[Call]] = {}
         """The calls that have claimed a record in a transaction of the application, by series and params."""
         self._replay = replay
         self._lock = RLock()
@@ -159,6 +159,15 @@ class SpawnMatcher:
         self._counts: dict[str, Iterator[int]] = {}
         self._spare: dict[str, list[int]] = {}
         """The sequence numbers that rollbacks have freed for `count` to reuse, as one heap per key of `_counts`."""
+
+    def note_repeated(self, calls: Iterable[Call]) -> None:
+        """Record that these calls have claimed their records in a transaction of the application."""
+        for call in calls:
+            self._repeated.setdefault(_identity(call), []).append(call)
+
+    def repeated_like(self, call: Call) -> Sequence[Call]:
+        """Return the calls of `note_repeated` that have the same series and params as `call`."""
+        return self._repeated.get(_identity(call), ())
 
     def match(self, call: Call) -> bool:
         """Let a call claim the record with its key or its params, and return whether there is one."""
@@ -532,3 +541,7 @@ def _has_one_task(spawn: Spawn) -> bool:
 
 def _are_new(series: Series, spawns: list[Spawn]) -> bool:
     return not series.has_records or all(spawn.step or series.is_new(spawn) for spawn in spawns)
+
+
+def _identity(call: Call) -> tuple[str, str]:
+    return call.stem, "" if call.by_position else call.params

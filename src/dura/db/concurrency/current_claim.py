@@ -13,4 +13,4 @@ def note_transaction(count: int = 1) -> None:
     The end of a transaction on the application's connection is never counted, because dura does not see it.
     """
     if (claim := claim_variable.get()) is not None:
-        claim.handler.transactions += count
+        claim.handler.note_transaction(count)

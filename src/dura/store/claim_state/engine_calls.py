@@ -79,6 +79,18 @@ class EngineCalls:
         cache, self.cache, self.may_cache = self.cache, None, False
         return cache
 
+    def note_in_checkpoint(self, step: str) -> None:
+        """Record that the function of `step` is being called or, with an empty string, that it has ended."""
+        self.in_checkpoint = step
+
+    def note_returned(self, step: str, event: str | None) -> None:
+        """Record that the handler has received the outcome of a step. Only the first `event` is kept."""
+        self.returned.setdefault(step, event)
+
+    def note_signalled(self) -> None:
+        """Record that `WorkflowSuspended` is being raised."""
+        self.signalled = True
+
     def note_check(self, next_at: float) -> None:
         """Record that `raise_if_cancelled` has read the store, and when it may do so again."""
         self.check_at = next_at

@@ -25,7 +25,7 @@ from dura.records.step_outcomes import Provenance
 from dura.store.claim_state.engine_calls import CACHE_SECONDS, EngineCalls, StepCache
 from dura.store.claim_state.execution_protocol import Run
 from dura.store.claim_state.pool_protocol import Pool
-from dura.store.claim_state.running_handler import RunningHandler
+from dura.store.claim_state.running_handler import Driver, RunningHandler
 from dura.store.claims.claim_runs import ClaimRow
 from dura.store.claims.leases import next_renewal
 from dura.store.spawning.new_task import NewTask
@@ -68,7 +68,7 @@ class Claim:
     """
 
     process_is_exiting: ClassVar[bool] = False
-    """Whether Python has begun to exit. Only `workers/processes/exit_despite_threads.py` sets it."""
+    """Whether Python has begun to exit. See `is_cut_off`."""
 
     # --- what the store has said ----------------------------------------------------------------------------
     lease_seconds: float | None = None
@@ -117,6 +117,11 @@ class Claim:
     ended: ClaimEnd | None = None
     """Why the claim ended while its handler was still executing, or None."""
 
+    @staticmethod
+    def note_process_exit() -> None:
+        """Record that Python has begun to exit, which cuts off every run that has outlived its pool."""
+        Claim.process_is_exiting = True
+
     def is_having_effects(self) -> bool:
         """Whether the calling code is part of the handler, and an error in it would make a retry repeat its effects."""
         if not self.handler.thread or self.ended or self.has_outlived_pool or self.policy is not None:
@@ -135,9 +140,9 @@ class Claim:
         """Record that the claim has ended, so that its worker stores no result. Only the first reason is kept."""
         self.ended = self.ended or why
 
-    def enter(self, executing: set[Claim], began: float) -> None:
+    def enter(self, executing: set[Claim], began: float, driver: Driver | None = None) -> None:
         """Record that the handler starts on the calling thread, and add the claim to the pool's `executing` set."""
-        self.handler.enter(began)
+        self.handler.enter(began, driver)
         executing.add(self)
 
     def leave(self, executing: set[Claim]) -> None:
@@ -148,6 +153,39 @@ class Claim:
             self.engine_calls.forget_steps()
         if self.at_end is not None and self.run is None:
             self.let_go()
+
+    def begin_dry_run(self, policy: Any, ending: str, settings: TaskSettings) -> None:
+        """Make this the claim of a dry run, with the `ending` and the `settings` of a task's snapshot."""
+        self.policy, self.ending, self.settings = policy, ending, settings
+
+    def begin_replay_check(self, check: Pool) -> None:
+        """Let a test's replay check act as both the pool and the policy of the handler."""
+        self.pool = self.policy = check
+
+    def settle_for_hooks(self, meta: str) -> None:
+        """Make this an ended claim without a history, under which only the task's final hooks are called."""
+        self.fresh, self.settings = True, TaskSettings(meta=meta)
+        self.end(ClaimEnd.SETTLED)
+
+    def attach_run(self, run: Run) -> None:
+        """Let the engine and the pool reach the execution of the task's function."""
+        self.run = run
+
+    def detach_run(self) -> None:
+        """Forget the execution, which breaks the reference cycle between it and this claim."""
+        self.run = None
+
+    def call_at_end(self, callback: Callable[[], None]) -> None:
+        """Let `let_go` call `callback`."""
+        self.at_end = callback
+
+    def note_called(self) -> None:
+        """Record that the task's function is being called."""
+        self.has_called = True
+
+    def note_outlived_pool(self) -> None:
+        """Record that the pool has stopped while the handler is still executing."""
+        self.has_outlived_pool = True
 
     def note_deadline(self, deadline_at: str) -> None:
         """Record the deadline that was stored for a task which had been spawned without it."""
@@ -247,11 +285,13 @@ def register_claim(task: ClaimedTask, row: ClaimRow, version: int) -> None:
     _untaken[key] = claim, ref(task, partial(_untaken.pop, key))
 
 
-def claim_of(database: Backend, task: ClaimedTask) -> Claim:
-    """Return the claim under which a handler is to execute a claimed task."""
+def claim_of(database: Backend, task: ClaimedTask, pool: Pool | None = None) -> Claim:
+    """Return the claim under which a handler is to execute a claimed task, in `pool` if one is given."""
     key = task.run_id, task.claim_token
     claim = taken[0] if (taken := _untaken.pop(key, None)) else find_claim(*key)
     claim.database, claim.task, claim.pid = database, task, getpid()
+    if pool is not None:
+        claim.pool = pool
     if Thread.start is not _checked_start:
         _keep_threads_from_inheriting(claim)
     return claim

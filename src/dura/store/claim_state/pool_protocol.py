@@ -3,7 +3,6 @@
 The classes that implement these protocols are in `workers`, which the store must not import.
 """
 
-from collections import Counter
 from collections.abc import Callable, Hashable
 from typing import Protocol
 lazy import asyncio
@@ -17,7 +16,9 @@ class Supervised(Protocol):
     seconds_to_end: float
     is_too_large: bool
     overtime_until: float
-    begun: Counter[str]
+
+    def note_begun(self, task: ClaimedTask) -> None:
+        """Count a run that starts in this process."""
 
     def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
         """Record that dura has stopped waiting for a task's code, which is still executing."""

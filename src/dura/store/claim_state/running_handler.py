@@ -62,6 +62,10 @@ class Driver:
         """Replace the steps of which the pool notifies the run."""
         self.listening = listening
 
+    def note_unwanted(self) -> None:
+        """Record that the claim has ended, or that its task is to be cancelled."""
+        self.is_unwanted = True
+
 
 @dataclass(slots=True, eq=False, repr=False)
 class RunningHandler:
@@ -85,8 +89,9 @@ class RunningHandler:
     transactions: int = 0
     """How many of the handler's transactions may hold a lock of the store; see `note_transaction`."""
 
-    def enter(self, began: float) -> None:
-        """Record that the handler starts on the calling thread."""
+    def enter(self, began: float, driver: Driver | None) -> None:
+        """Record that the handler starts on the calling thread. `driver` is None unless the handler is async."""
+        self.driver = driver
         self.thread, self.began, self.moved_at = get_ident(), began, began
 
     def leave(self) -> None:
@@ -121,3 +126,15 @@ class RunningHandler:
     def note_move(self, now: float) -> None:
         """Record that the handler has looked up or stored a step."""
         self.moved_at = now
+
+    def note_log_line(self, now: float) -> None:
+        """Record that the handler has logged a line."""
+        self.logged_at = now
+
+    def note_outer_atomics(self, depth: int) -> None:
+        """Record how many of Django's `atomic()` blocks are open as the handler begins."""
+        self.outer_atomics = depth
+
+    def note_transaction(self, count: int) -> None:
+        """Count a transaction that may hold a lock of the store, or with -1 its end."""
+        self.transactions += count

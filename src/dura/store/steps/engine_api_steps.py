@@ -75,7 +75,8 @@ def checkpoint(
         holder, claim = _holder(database, task_id, owner_run_id, claim_token)
         began = None
         if claim is not None:
-            began = claim.handler.moved_at = database.stopwatch()
+            began = database.stopwatch()
+            claim.handler.note_move(began)
         found = _find(database, task_id, step_name, holder, claim)
         if found is not None:
             _note_return(task_id, step_name)
@@ -84,10 +85,10 @@ def checkpoint(
             value = fn()
         else:
             try:
-                claim.engine_calls.in_checkpoint = step_name
+                claim.engine_calls.note_in_checkpoint(step_name)
                 value = fn()
             finally:
-                claim.engine_calls.in_checkpoint = ""
+                claim.engine_calls.note_in_checkpoint("")
             if claim.process_is_exiting and claim.is_cut_off():
                 raise SystemExit(CUT_OFF)
         text = encode(value, f"the result of step {step_name!r} of task {task_id}")
@@ -146,7 +147,7 @@ def wait(
 def suspend(database: Backend, run_id: str, task_id: str) -> NoReturn:
     """End the handler of a run that has been parked."""
     if (claim := claim_on(database, run_id)) is not None:
-        claim.engine_calls.signalled = True
+        claim.engine_calls.note_signalled()
     raise WorkflowSuspended(task_id)
 
 
@@ -285,7 +286,7 @@ def _note_return(task_id: str, step_name: str, event: str | None = None) -> None
             "result of the first. Give each checkpoint, wait and sleep its own name, also in a loop.",
             *(claim.task.name, task_id, step_name),
         )
-    claim.engine_calls.returned.setdefault(step_name, event)
+    claim.engine_calls.note_returned(step_name, event)
 
 
 def _note_failure(error: BaseException, task_id: str, step_name: str, call: int) -> None:

@@ -113,7 +113,7 @@ class RunWatch:
         unwanted = [task for task in tasks if not _may_go_on(task, live)]
         for task in unwanted:
             if driver := find_claim(task.run_id, task.claim_token).handler.driver:
-                driver.is_unwanted = True
+                driver.note_unwanted()
         self._async_runs.interrupt(unwanted)
         for task_id in {task_id for task_id, step in waits if step in listening[task_id].steps}:
             listening[task_id].notify()
@@ -257,7 +257,7 @@ class _HookThreads:
         self._calls.append(call)
         if not self._is_awaited:
             self._is_awaited = True
-            self._engine.database.at_pool_end.append(self._finish)
+            self._engine.database.call_at_pool_end(self._finish)
 
     def keep_up(self) -> None:
         """Start one more thread if calls are waiting; call it about once a second."""

@@ -116,7 +116,7 @@ def note_line(claim: Claim, record: logging.LogRecord) -> None:
         line = _formatted(record)
     except Exception:  # noqa: BLE001 - the application's handlers report a record that cannot be formatted
         return
-    claim.handler.logged_at = claim.database.stopwatch()
+    claim.handler.note_log_line(claim.database.stopwatch())
     with _lock:
         _journal(claim).lines.append(_encodable(line[:_MAX_LINE_CHARS]))
 

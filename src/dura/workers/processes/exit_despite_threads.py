@@ -150,7 +150,8 @@ def _may_runs_continue() -> bool:
 
 
 def _cut_off_runs() -> None:
-    Claim.process_is_exiting, Backend.fence = True, stop_if_cut_off
+    Claim.note_process_exit()
+    Backend.fence = stop_if_cut_off
 
 
 def _shutdown_again() -> None:

@@ -92,6 +92,10 @@ class Supervision:
         self.is_asked_to_stop, self.is_too_large = stop.is_of_pool, stop.is_too_large
         self.overtime_until = min(until, self.overtime_until) if stop.is_of_pool else until
 
+    def note_begun(self, task: ClaimedTask) -> None:
+        """Count a run that starts in this process."""
+        self.begun[task.name] += 1
+
     def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
         """Report to the supervisor that a task's code was abandoned. Pass the same `key` to `note_return`."""
         self._change(self.abandoned, key, Abandoned(task.name, task.task_id, step, time.monotonic()))

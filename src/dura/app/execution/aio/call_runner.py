@@ -39,7 +39,7 @@ from dura.base.states import OutcomeKind, State
 from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
 from dura.errors import GiveUp, StoreError
-from dura.records.step_outcomes import CANCELLED, TIMED_OUT, Entry, Stored
+from dura.records.step_outcomes import CANCELLED, FIRED, TIMED_OUT, Entry, Stored
 from dura.store.claim_state.running_handler import Listening
 from dura.store.steps.checkpoints import keep_all
 from dura.store.steps.task_history import outcomes_of
@@ -97,6 +97,20 @@ class OpenCall:
     _is_read: bool = False
     error: BaseException | None = None
     """The exception of the step's last attempt, if it has failed."""
+
+    def add_waiter(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
+        """Return a new future that receives the call's outcome."""
+        self.waiters.append(waiter := loop.create_future())
+        return waiter
+
+    def remove_waiter(self, waiter: asyncio.Future[Any]) -> None:
+        """Forget a future that the function no longer awaits."""
+        self.waiters.remove(waiter)
+
+    def replace_waiters(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
+        """Return a new future that alone receives the call's outcome."""
+        self.waiters.clear()
+        return self.add_waiter(loop)
 
     def note_cancelled(self, *, by_timer: bool) -> None:
         """Record that the function has cancelled the call."""
@@ -223,6 +237,19 @@ class Work:
         """Delete the stored wait of a cancelled timer, if it has one, with the next write."""
         if name in self._noted:
             self.unstored[name] = Entry(name, None)
+
+    def fire_timer(self, name: str) -> None:
+        """Store with the next write that a timer has fired."""
+        self.unstored[name] = Entry(name, FIRED)
+
+    def drop_unstored(self, name: str) -> None:
+        """Leave a call's outcome out of the next write."""
+        self.unstored.pop(name, None)
+
+    def forget_calls(self) -> None:
+        """Forget the steps that are not executing, and the waits."""
+        for calls in (self.new, self.retrying, self.waiting):
+            calls.clear()
 
     def detach(self) -> None:
         """Drop this object's callbacks, to break reference cycles once the run is over."""

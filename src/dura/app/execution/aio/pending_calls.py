@@ -29,7 +29,7 @@ from dura.app.replay.spawn_matching import Spawn
 from dura.base.clock import monotonic
 from dura.base.runtime.lazy_attribute import on_first_use
 from dura.base.states import OutcomeKind
-from dura.records.step_outcomes import CANCELLED, FIRED, Entry, Stored
+from dura.records.step_outcomes import CANCELLED, Stored
 from dura.store.waits.waits import Wait
 from dura.workers.aio.async_store_calls import Call
 from dura.workers.aio.event_loop import Guest, Host, observer
@@ -300,7 +300,7 @@ class Calls:
 
     def _ask(self, call: OpenCall) -> asyncio.Future[Any]:
         """Tell the run that the function awaits a call, and return the future that the run then resolves."""
-        call.waiters.append(waiter := self.activity.loop.create_future())
+        waiter = call.add_waiter(self.activity.loop)
         if (name := call.name) not in self.open:
             self.open[name], outcome = call, self._order.outcome(name)
             if outcome is None:
@@ -328,15 +328,15 @@ class Calls:
                 finally:
                     found.leave()
         except asyncio.CancelledError:
-            call.waiters.remove(waiter)
+            call.remove_waiter(waiter)
             call.leave_host()
             if self.open.get(call.name) is call and not call.waiters:
                 if not call.cancelled:
                     self._cancel(call)
                 while self.open.get(call.name) is call:
-                    call.waiters[:] = [self.activity.loop.create_future()]
+                    waiter = call.replace_waiters(self.activity.loop)
                     with suppress(asyncio.CancelledError):
-                        outcome = await self.activity.after_cancelling(call.waiters[0])
+                        outcome = await self.activity.after_cancelling(waiter)
                         if outcome.kind is None and not call.timed_out and returns_cancelled(self._run):
                             return outcome  # type: ignore[no-any-return]
             raise
@@ -406,7 +406,7 @@ class Calls:
             self.is_storing = False
             guest.leave()
             del host  # Break a reference cycle. See `Failures.let_go`.
-        call.waiters.append(waiter := self.activity.loop.create_future())
+        waiter = call.add_waiter(self.activity.loop)
         if is_cancelled or self.activity.closed:
             waiter.cancel()
         self.work.note_end(call, attempt, result if stored is None else STOPPED)
@@ -540,8 +540,8 @@ class Calls:
         for _, done in self.spawning:
             done.cancel()
         self.open.clear()
-        for calls in () if self.is_straight else (self.work.new, self.work.retrying, self.work.waiting):
-            calls.clear()
+        if not self.is_straight:
+            self.work.forget_calls()
 
     def detach(self) -> None:
         """Break reference cycles after the function has ended, so that the run is freed without the collector."""
@@ -560,14 +560,15 @@ class Calls:
         is_new = self._run.replay.phase is WORKING and not self.gaps.held
         if is_new and (name := self.activity.name_overdue()):
             self._run.replay.begin(name, again=True)
-            self.work.unstored[name], self.stores_first = Entry(name, FIRED), True
+            self.work.fire_timer(name)
+            self.stores_first = True
         return self.stores_first
 
     def _release_cancelled(self) -> bool:
         """Deliver `CANCELLED` to one step that was cancelled before it began. Return whether there was such a step."""
         for name, call in self.open.items():
             if call.cancelled and self._order.outcome(name) is None and name not in self.executing:
-                self.work.unstored.pop(name, None)
+                self.work.drop_unstored(name)
                 self._return(name, CANCELLED)
                 return True
         return False

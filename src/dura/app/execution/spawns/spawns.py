@@ -369,12 +369,11 @@ class Spawns:
                     attempt=self.effects.attempt,
                 ),
             )
-        for call in calls:
-            self.matcher.repeated.setdefault(_identity(call), []).append(call)
+        self.matcher.note_repeated(calls)
 
     def _retake(self, call: Call, write: Write) -> bool:
         """Give a call the record of an equal one that the application has rolled back, if there is one."""
-        if not (equal := self.matcher.repeated.get(_identity(call))):
+        if not (equal := self.matcher.repeated_like(call)):
             return False
         steps = [each.step for each in equal]
         take = partial(
@@ -417,7 +416,3 @@ def _pretend(
     for each, (name, task_id) in zip(new, made_up, strict=True):
         dry.keep(name, of_spawn(task_id, each.kind))
     return made_up
-
-
-def _identity(call: Call) -> tuple[str, str]:
-    return call.stem, "" if call.by_position else call.params
