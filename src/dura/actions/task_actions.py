@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from dura.actions.action import (
     Action,
@@ -36,6 +36,19 @@ lazy from dura.store.operators.bulk_actions import reschedule_all
 lazy from dura.store.operators.outcomes_to_forget import Rewind
 lazy from dura.store.operators.reschedule import objections, warning
 lazy from dura.store.operators.set_result import settles_for_family
+
+_IN_A_STEP: Final = "is waiting inside a step: open the task to see for what"
+
+_INSTEAD_OF_WAKING: Final[dict[str | None, str]] = {
+    WaitKind.LIMIT: "waits until a task that shares its limit has ended",
+    WaitKind.MESSAGE: "waits for a message: send it a message instead",
+    WaitKind.SLEEP: "sleeps inside a step: it wakes by itself when its timer ends",
+    **dict.fromkeys((
+        WaitKind.EVENT, WaitKind.POLL, WaitKind.ANSWER, WaitKind.TASK, WaitKind.CHILDREN, WaitKind.RATE,
+        WaitKind.FAMILY, WaitKind.AWAITED, WaitKind.SEVERAL,
+    ), _IN_A_STEP),
+}  # fmt: skip
+"""Why a task cannot be woken, by its `shown_cause`. `SleepCause.SLEEP` equals `WaitKind.SLEEP`."""
 
 
 def _priority(text: str, _: datetime) -> int:
@@ -91,17 +104,10 @@ class Wake(TaskRequest):
         cause = target.sleep_cause
         if target.state != State.SLEEPING or cause in (None, WaitKind.RATE, *WAKEABLE):
             return super(Wake, cls).why_not(target)
-        instead: dict[str | None, str] = {
-            WaitKind.LIMIT: "waits until a task that shares its limit has ended",
-            WaitKind.MESSAGE: "waits for a message: send it a message instead",
-            SleepCause.SLEEP: "sleeps inside a step: it wakes by itself when its timer ends",
-        }
         if target.question or target.event_name:
             advice = "answer its question" if target.question else "emit its event"
             return f"{target.title} is waiting inside a step: {advice} instead"
-        return (
-            f"{target.title} {instead.get(cause, 'is waiting inside a step: open the task to see for what')}"
-        )
+        return f"{target.title} {_INSTEAD_OF_WAKING.get(cause, _IN_A_STEP)}"
 
     @classmethod
     def is_harmless(cls, target: Target) -> bool:

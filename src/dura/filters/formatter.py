@@ -85,7 +85,7 @@ def _to_term(condition: Condition) -> str:
             return f"{start}{int(condition.amount)}"
         case Kind.ENTRY:
             return start + ",".join(_entries(condition.values))
-        case _:
+        case Kind.WHOLE | Kind.PART | Kind.STATE | Kind.FLAG:
             return start + ",".join(map(quoted, condition.values))
 
 

@@ -37,7 +37,12 @@ type Words = Mapping[str, Sequence[str]]
 """The values that Tab can complete, by filter field."""
 
 _MAX_CANDIDATES: Final = 50
-_RELATIONS: Final = {Kind.AGE: ">", Kind.COUNT: ">", Kind.TIME: "<"}
+_RELATIONS: Final = {
+    Kind.AGE: ">",
+    Kind.COUNT: ">",
+    Kind.TIME: "<",
+    **dict.fromkeys((Kind.WHOLE, Kind.PART, Kind.STATE, Kind.FLAG, Kind.ENTRY), ":"),
+}
 _FIELD: Final = re.compile(r"(-?)([A-Za-z_]+)(:|>=|<=|>|<)")
 
 
@@ -106,9 +111,7 @@ def complete(line: str, cursor: int, fields: Sequence[str], words: Words) -> Com
 def _fields(word: str, fields: Sequence[str]) -> tuple[str, ...]:
     minus = "-" if word.startswith("-") else ""
     stem = word.removeprefix("-").lower()
-    return tuple(
-        f"{minus}{name}{_RELATIONS.get(FIELDS[name].kind, ':')}" for name in fields if name.startswith(stem)
-    )
+    return tuple(f"{minus}{name}{_RELATIONS[FIELDS[name].kind]}" for name in fields if name.startswith(stem))
 
 
 def _last_part(text: str, is_separator: Callable[[str], bool]) -> int:

@@ -24,6 +24,7 @@ from dura.app.replay.failure_policy import is_on_purpose
 from dura.app.replay.replay import patch_name
 from dura.base.reserved_names import WaitKind
 from dura.base.states import OutcomeKind
+from dura.base.wait_traits import FROM_OUTSIDE
 from dura.errors import EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed
 from dura.records.dry_run import FindingKind, Judgement
 from dura.records.step_outcomes import FAILURES, write_in
@@ -39,7 +40,11 @@ _CALLS_OF_OUTCOME: Final[dict[str | None, frozenset[str]]] = {
     OutcomeKind.ANSWER: frozenset({"question"}),
     OutcomeKind.MESSAGE: frozenset({"receive"}),
     **dict.fromkeys((*FAILURES, OutcomeKind.SPAWN, OutcomeKind.GROUP), _EFFECTS),
-}
+    **dict.fromkeys((
+        OutcomeKind.STEP_SPAWN, OutcomeKind.RESULT, OutcomeKind.FAILED_RESULT, OutcomeKind.GROUP_RESULT,
+        OutcomeKind.FAILED_GROUP, OutcomeKind.CANCELLED, OutcomeKind.TIMER, OutcomeKind.WRITE,
+    ), frozenset()),
+}  # fmt: skip
 """For each kind of stored outcome, the kinds of new call that could be the same call under a new name."""
 
 _CALLS_OF_WAIT: Final[dict[str, frozenset[str]]] = {
@@ -47,7 +52,11 @@ _CALLS_OF_WAIT: Final[dict[str, frozenset[str]]] = {
     WaitKind.ANSWER: frozenset({"question"}),
     WaitKind.EVENT: frozenset({"event"}),
     WaitKind.MESSAGE: frozenset({"receive"}),
-}
+    **dict.fromkeys((
+        WaitKind.POLL, WaitKind.TASK, WaitKind.CHILDREN, WaitKind.RATE, WaitKind.LIMIT, WaitKind.FAMILY,
+        WaitKind.AWAITED, WaitKind.SEVERAL,
+    ), frozenset()),
+}  # fmt: skip
 
 _DECISIONS: Final = (EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed)
 
@@ -248,7 +257,7 @@ class Judge:
             return None  # The new `receive` has the same topic, so the same message wakes the task.
         if call is not None and (self._is_before_recorded(call) or not self._follows(recorded, call.name)):
             return self._replaced(recorded, call)
-        if wait and is_endless and wait.kind in (WaitKind.EVENT, WaitKind.MESSAGE):
+        if wait and is_endless and wait.kind in FROM_OUTSIDE:
             # Another open wait may still wake the task.
             return None if self._has_reached_open else Observation(FindingKind.STRANDED, recorded=recorded)
         seen = Observation(
@@ -391,7 +400,7 @@ class Judge:
             return _EFFECTS
         if (wait := position.waits.get(recorded)) is not None:
             return _CALLS_OF_WAIT.get(wait.kind, frozenset())
-        return _CALLS_OF_OUTCOME.get(position.history.outcomes[recorded].kind, frozenset())
+        return _CALLS_OF_OUTCOME[position.history.outcomes[recorded].kind]
 
     def _is_before_recorded(self, call: Call) -> bool:
         if call.on_thread:

@@ -493,7 +493,7 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
                 advice=advice,
                 actions=("extend",),
             )
-        case _:
+        case Cause.WORKER_DIED:
             runs = "its task" if tasks == 1 else f"its {number(tasks)} tasks"
             severity, then = Severity.CRITICAL, f"there is no other known worker to take over {runs}"
             if strangers(snapshot.workers, snapshot.pools) or any(
@@ -518,6 +518,8 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
                 task_id=None,
                 **of_worker,
             )
+        case _:
+            raise AssertionError(f"the cause {end.cause} has a weight, but no problem")
 
 
 def _hung(holdup: Holdup, lasted: str) -> Problem:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dura.base.reserved_names import AWAITED, CHILDREN_ENDED, ENDED, LIMIT_EVENT
+from dura.base.wait_traits import FOR_TASKS, sql_list
 from dura.db.read_transaction import ReadTransaction
 from dura.store.queries.decode_rows import LAST_CHARACTER
 
@@ -29,9 +30,9 @@ _LONG_LINE: Final = 10
 _MAX_GENERATIONS: Final = 100
 
 
-_WAITS_FOR_TASKS: Final = """
-    (SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND x.kind IN ('task', 'family', 'children') LIMIT 1) IS NOT NULL
-"""
+_WAITS_FOR_TASKS: Final = f"""
+    (SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND x.kind IN {sql_list(FOR_TASKS)} LIMIT 1) IS NOT NULL
+"""  # noqa: S608 - constants
 
 _IS_AWAITED: Final = (
     f"(SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND x.step_name = '{AWAITED}') IS NOT NULL"  # noqa: S608

@@ -50,12 +50,20 @@ TROUBLE: Final = (
 )  # fmt: skip
 """The root causes that need an operator's attention."""
 
-_RANKS: Final = {cause: rank for rank, cause in enumerate((*_MOVES, *_CAN_COME, *TROUBLE))}
+_LINKS: Final = (Cause.KEY, Cause.CHILDREN, Cause.TASK, Cause.QUEUE_LIMIT, Cause.WORKERS_BUSY, Cause.LOOP)
+"""The causes that lead to another task. If a chain ends with one, its root cause is unknown."""
+
+_BY_SEVERITY: Final = (*_MOVES, *_CAN_COME, *TROUBLE)
+
+_RANKS: Final = {
+    **{cause: rank for rank, cause in enumerate(_BY_SEVERITY)},
+    **dict.fromkeys(_LINKS, _BY_SEVERITY.index(Cause.UNKNOWN)),
+}
 
 
 def rank(cause: Cause) -> int:
-    """Return how severe a root cause is, higher being worse. A cause that is not listed ranks as `UNKNOWN`."""
-    return _RANKS.get(cause, _RANKS[Cause.UNKNOWN])
+    """Return how severe a root cause is, higher being worse."""
+    return _RANKS[cause]
 
 
 @dataclass(slots=True)

@@ -119,7 +119,12 @@ _REMEDIES: Final = {
     Cause.QUESTION: Remedy("answer the question", ("answer",)),
     Cause.EVENT: Remedy("emit the event", ("emit",)),
     Cause.DEBOUNCE: Remedy("wake the task to start it now", ("wake",)),
-}
+    **dict.fromkeys((
+        Cause.KEY, Cause.CHILDREN, Cause.TASK, Cause.QUEUE_LIMIT, Cause.WORKERS_BUSY, Cause.LOOP,
+        Cause.RUNNING, Cause.READY, Cause.TIMER, Cause.RATE, Cause.RETRY, Cause.ABANDONED, Cause.MESSAGE,
+        Cause.UNKNOWN,
+    ), Remedy()),
+}  # fmt: skip
 
 _NOTED_REMEDIES: Final = {
     Cause.CANNOT_RUN: Remedy(
@@ -344,7 +349,11 @@ def predicate(reason: Reason, now: datetime) -> Cell:
             return (*_link(reason), (f" {short_id(reason.subject)}, whose code has not stopped yet", ""))
         case Cause.KEY | Cause.QUEUE_LIMIT | Cause.WORKERS_BUSY | Cause.LOOP | Cause.CHILDREN | Cause.TASK:
             return (*_link(reason), (" a task that this report did not load", FAINT))
-        case _:
+        case (
+            Cause.READY | Cause.TIMER | Cause.DEBOUNCE | Cause.RETRY | Cause.ABANDONED | Cause.UNKNOWN
+            | Cause.PAUSED | Cause.BLOCKED_LOOP | Cause.CRASHES | Cause.WORKER_DIED | Cause.LEASE_EXPIRED
+            | Cause.NO_POOL | Cause.NOT_TAKEN | Cause.CANNOT_RUN | Cause.DEADLOCK | Cause.SERVING_FAILED
+        ):  # fmt: skip
             style = "bold red" if reason.cause in TROUBLE else ""
             is_mild = reason.cause in (Cause.PAUSED, Cause.WORKER_DIED)
             return cell(_plain_predicate(reason, since, left), "yellow" if is_mild else style)
@@ -387,8 +396,9 @@ def _plain_predicate(reason: Reason, since: str, left: str) -> str:
         else "has no worker that knows this task",
         Cause.SERVING_FAILED: f"is due, but worker {subject} cannot run it: {note}",
         Cause.DEADLOCK: f"a deadlock{left and f', until a timeout in {left}'}",
+        **dict.fromkeys((Cause.DEBOUNCE, Cause.UNKNOWN), "waits for something that this report did not load"),
     }
-    return plain_words.get(reason.cause, "waits for something that this report did not load")
+    return plain_words[reason.cause]
 
 
 def _working(reason: Reason, now: datetime) -> Cell:
@@ -482,7 +492,7 @@ def remedy(reason: Reason) -> Remedy:
     noted = (
         _UNFIT_REMEDIES.get(reason.unfit_kind) or _NOTED_REMEDIES.get(reason.cause) if reason.note else None
     )
-    return noted or _REMEDIES.get(reason.cause, Remedy())
+    return noted or _REMEDIES[reason.cause]
 
 
 def advice(reason: Reason) -> str:

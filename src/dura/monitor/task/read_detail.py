@@ -60,13 +60,18 @@ _EXACT_BELOW: Final = 1.0
 _MIN_WAIT_SECONDS: Final = 1.0
 """A step that was not measured, unlike the task's other steps, counts as a wait if it took this long."""
 
-_FAILURE_AT: Final = {
+_FAILURE_AT: Final[dict[str, str | None]] = {
     OutcomeKind.FAILURE: FAILURE_KEY,
     OutcomeKind.UNDO_FAILURE: FAILURE_KEY,
     OutcomeKind.FAILED_RESULT: "value",
     OutcomeKind.WRITE: "refused",
-}
-"""For each kind of outcome that can hold a failure, the JSON key under which the failure is stored."""
+    **dict.fromkeys((
+        OutcomeKind.TIMEOUT, OutcomeKind.ANSWER, OutcomeKind.MESSAGE, OutcomeKind.SPAWN,
+        OutcomeKind.STEP_SPAWN, OutcomeKind.RESULT, OutcomeKind.GROUP, OutcomeKind.GROUP_RESULT,
+        OutcomeKind.FAILED_GROUP, OutcomeKind.CANCELLED, OutcomeKind.TIMER,
+    ), None),
+}  # fmt: skip
+"""For each kind of outcome, the JSON key under which it stores a failure, or None if it holds none."""
 
 _TOPIC: Final = f"""
     CASE WHEN kind = '{OutcomeKind.MESSAGE}' THEN (

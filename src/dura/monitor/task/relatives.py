@@ -57,9 +57,11 @@ _BARS: Final[dict[str, tuple[Bar, Bar]]] = {
     State.COMPLETED: (Bar.DONE, Bar.MANY),
     State.FAILED: (Bar.FAILED, Bar.MANY_FAILED),
     State.PENDING: (Bar.QUEUED, Bar.QUEUED),
+    State.CANCELLED: (Bar.CANCELLED, Bar.MANY_CANCELLED),
 }
-_OTHER_BARS: Final = (Bar.CANCELLED, Bar.MANY_CANCELLED)
 """The bar of one child, and that of several, by their state."""
+
+_OTHER_BARS: Final = _BARS[State.CANCELLED]
 
 _MIN_RUNNING_ROWS: Final = 2
 """The number of running children that are listed even if many have failed."""

@@ -14,6 +14,7 @@ from typing import Final
 from dura.base.clock import FOREVER
 from dura.base.reserved_names import ALL_EVENTS, FAMILY_STEP, WaitKind
 from dura.base.states import SleepCause, State
+from dura.base.wait_traits import FROM_OUTSIDE, NAMES_TASK
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
 from dura.monitor.filter_sql import WAKE
@@ -178,7 +179,7 @@ _CAUSES: Final[dict[str | None, Cause]] = {
     WaitKind.EVENT: Cause.EVENT, WaitKind.SLEEP: Cause.TIMER, WaitKind.POLL: Cause.TIMER,
     WaitKind.ANSWER: Cause.QUESTION, WaitKind.TASK: Cause.TASK, WaitKind.CHILDREN: Cause.CHILDREN,
     WaitKind.LIMIT: Cause.KEY, WaitKind.RATE: Cause.RATE, WaitKind.MESSAGE: Cause.MESSAGE,
-    WaitKind.FAMILY: Cause.TASK,
+    WaitKind.FAMILY: Cause.TASK, WaitKind.AWAITED: Cause.UNKNOWN, WaitKind.SEVERAL: Cause.UNKNOWN,
 }  # fmt: skip
 
 
@@ -314,7 +315,7 @@ class LiveTasks:
         if kind in (WaitKind.EVENT, None):
             kind, subject = WaitKind.EVENT, str(task["wake_event"] if wait is None else wait["event_name"])
         reason = replace(reason, cause=_CAUSES.get(kind, Cause.UNKNOWN), subject=subject)
-        if kind in (WaitKind.TASK, WaitKind.FAMILY):
+        if kind in NAMES_TASK:
             # A task that is ending waits for no result, but for its family.
             return Wait(replace(reason, note=FAMILY_STEP if task["is_ending"] else ""), [subject])
         if kind == WaitKind.CHILDREN:
@@ -327,7 +328,7 @@ class LiveTasks:
             )
         if kind == WaitKind.RATE:
             return Wait(replace(reason, rate=None if wait is None else rate_in(wait)))
-        if wait is not None and kind not in (WaitKind.EVENT, WaitKind.MESSAGE):
+        if wait is not None and kind not in FROM_OUTSIDE:
             reason = replace(reason, subject=str(wait["step_name"]))
         if wait is not None and (question := question_in(wait)) is not None:
             doubts = doubted_steps_in(json_of(wait["question"]))

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.base.reserved_names import WaitKind
+from dura.base.wait_traits import TIMERS
 from dura.records.code_change import CodeChange
 from dura.records.monitor.pools import PoolRow, Progress, Remaining, StaleRun, StepInProgress
 from dura.records.monitor.task_detail import (
@@ -433,7 +434,7 @@ class Waiter(Labelled):
     @property
     def is_timer(self) -> bool:
         """Internal: whether the step sleeps, or waits for its next poll."""
-        return self.kind in (WaitKind.SLEEP, WaitKind.POLL)
+        return self.kind in TIMERS
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

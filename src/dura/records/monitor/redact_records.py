@@ -90,8 +90,17 @@ def _decoded(rules: Redaction, _: Any, value: Any) -> Any:
     return value if after is before else json.loads(after)
 
 
-_WRAPPED: Final[dict[str | None, str]] = {OutcomeKind.ANSWER: "answer", OutcomeKind.RESULT: "value"}
-"""By kind of outcome: the key under which the engine stores the application's value."""
+_WRAPPED: Final[dict[str | None, str | None]] = {
+    OutcomeKind.ANSWER: "answer",
+    OutcomeKind.RESULT: "value",
+    **dict.fromkeys((
+        OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE, OutcomeKind.TIMEOUT, OutcomeKind.MESSAGE,
+        OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN, OutcomeKind.FAILED_RESULT, OutcomeKind.GROUP,
+        OutcomeKind.GROUP_RESULT, OutcomeKind.FAILED_GROUP, OutcomeKind.CANCELLED, OutcomeKind.TIMER,
+        OutcomeKind.WRITE,
+    ), None),
+}  # fmt: skip
+"""By kind of outcome: the key under which the engine stores the application's value, if it wraps one."""
 
 
 def _outcome(rules: Redaction, step: CheckpointRow, value: str) -> str:

@@ -37,6 +37,7 @@ from dura.base.reserved_names import (
     WaitKind,
 )
 from dura.base.states import OutcomeKind, State
+from dura.base.wait_traits import NAMES_TASK, sql_list
 from dura.db.connection import Connection, batches
 from dura.db.damaged_values import TABLES, Column, Undecodable, any_text, columns_of, correct_types
 from dura.db.tables import catalog
@@ -55,6 +56,22 @@ COUNTERS: Final = "the counters agree with the tasks"
 
 _MAX_BREACHES: Final = 20
 """Maximum number of breaches of one rule that are reported."""
+
+_IS_WRONG_WAIT: Final = {
+    WaitKind.EVENT: f"event_name >= '{RESERVED}' AND event_name < '{RESERVED_END}'",
+    WaitKind.SLEEP: f"event_name != '{SLEEP_EVENT}'",
+    WaitKind.POLL: f"event_name != '{POLL_EVENT}'",
+    WaitKind.ANSWER: "question IS NULL",
+    WaitKind.TASK: f"event_name != '{ENDED}' || subject",
+    WaitKind.CHILDREN: f"event_name != '{CHILDREN_ENDED}' || task_id || '/' || subject",
+    WaitKind.RATE: f"event_name != '{RATE_EVENT}' || subject",
+    WaitKind.MESSAGE: f"event_name != '{MESSAGE_EVENT}' || task_id || '/' || subject",
+    WaitKind.LIMIT: f"event_name != '{LIMIT_EVENT}' || subject",
+    WaitKind.FAMILY: f"event_name != '{ENDED}' || subject",
+    WaitKind.AWAITED: f"event_name != '{AWAITED}'",
+    WaitKind.SEVERAL: "event_name != ''",
+}
+"""SQL for whether a row of `waits` contradicts its kind."""
 
 _EXCEPTIONS: Final = {
     "every task has the state of its latest run": """
@@ -113,20 +130,13 @@ _EXCEPTIONS: Final = {
     "a task whose end a run sleeps on will wake it": f"""
         SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id
             AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
-        WHERE w.kind IN ('task', 'family') AND r.available_at >= '9999' AND NOT EXISTS (
+        WHERE w.kind IN {sql_list(NAMES_TASK)} AND r.available_at >= '9999' AND NOT EXISTS (
             SELECT 1 FROM waits o WHERE o.task_id = w.subject
                 AND o.step_name = '{AWAITED}')""",  # noqa: S608 - constants
     "the kind and the subject of a wait agree with its event": f"""
         SELECT task_id || '/' || step_name FROM waits WHERE CASE kind
-            WHEN 'event' THEN event_name >= '{RESERVED}' AND event_name < '{RESERVED_END}'
-            WHEN 'answer' THEN question IS NULL
-            ELSE event_name != CASE kind
-                WHEN 'sleep' THEN '{SLEEP_EVENT}' WHEN 'poll' THEN '{POLL_EVENT}' WHEN 'awaited' THEN '{AWAITED}'
-                WHEN 'task' THEN '{ENDED}' || subject WHEN 'family' THEN '{ENDED}' || subject
-                WHEN 'limit' THEN '{LIMIT_EVENT}' || subject WHEN 'rate' THEN '{RATE_EVENT}' || subject
-                WHEN 'children' THEN '{CHILDREN_ENDED}' || task_id || '/' || subject
-                WHEN 'message' THEN '{MESSAGE_EVENT}' || task_id || '/' || subject ELSE '' END
-            END""",  # noqa: S608 - constants
+            {" ".join(f"WHEN '{kind}' THEN {is_wrong}" for kind, is_wrong in _IS_WRONG_WAIT.items())}
+            ELSE event_name != '' END""",  # noqa: S608 - constants
     "a child names its parent and the step that spawned it": """
         SELECT task_id FROM tasks WHERE (parent_id IS NULL) != (parent_step IS NULL) OR parent_id = task_id""",
     "a poll records the times of its last and next calls": f"""

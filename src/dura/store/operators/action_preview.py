@@ -49,6 +49,8 @@ _KINDS_OF_ERROR: Final[dict[Origin, tuple[OutcomeKind, ...]]] = {
     Origin.OTHER_TASK: FAILED_ENDS,
     Origin.TIMEOUT: (OutcomeKind.TIMEOUT,),
     Origin.DEADLINE: (),
+    Origin.APPLICATION: FAILED_CALLS,
+    Origin.UNDOING: FAILED_CALLS,
 }
 """The kinds of outcomes that can raise a task's error, by the origin of that error."""
 
@@ -448,7 +450,7 @@ def _remedy(
         return () if any(each not in dropped for each in failures) else None
     causes = steps_under(past.reason, RAISED_FROM)
     suspects = [each for each in kept if each.kind == OutcomeKind.FAILURE and each.step in causes]
-    kinds = _KINDS_OF_ERROR.get(past.origin, FAILED_CALLS)
+    kinds = _KINDS_OF_ERROR[past.origin]
     if not suspects and not any(each.kind in kinds for each in dropped):
         # Nothing that could have raised the task's error is retried.
         stay, unhandled = [each for each in kept if each.kind in kinds], past.unhandled

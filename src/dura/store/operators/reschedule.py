@@ -25,13 +25,15 @@ from dura.store.waits.wake_runs import (
     make_pending,
 )
 
-_INSTEAD: Final[dict[str, str]] = {
+_INSTEAD: Final[dict[str, str | None]] = {
     State.RUNNING: "it is running. Let it finish, or stop it with `dura cancel`.",
     State.COMPLETED: "it has completed. To run it again later, use `dura rerun --delay`.",
     State.FAILED: "it has failed. Run `dura requeue` to try it again.",
     State.CANCELLED: "it is cancelled. Run `dura requeue` first.",
+    State.PENDING: None,
+    State.SLEEPING: None,
 }
-"""Why a task in one of these states cannot be rescheduled, and what to do instead."""
+"""Why a task in each state cannot be rescheduled and what to do instead, or None if it can."""
 
 _FIRST_TO_GIVE_UP: Final = """
     SELECT w.task_id, {0} FROM waits w INDEXED BY waits_event_name CROSS JOIN tasks p ON p.task_id = w.task_id
@@ -68,8 +70,8 @@ def objections(connection: Connection, tasks: Sequence[Task], start: str | None)
     deadlines = registered_deadlines(connection) if start and any(task.by_name for task in tasks) else {}
     found = {}
     for task in tasks:
-        if task.state in _INSTEAD:
-            found[task.task_id] = _INSTEAD[task.state]
+        if instead := _INSTEAD.get(task.state):
+            found[task.task_id] = instead
         elif start and (why := _objection_to_start(connection, task, start, deadlines.get(task.run.name))):
             found[task.task_id] = why
     return found

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from dura.base.reserved_names import RATE_STEP, UNDO_QUESTION, WaitKind
 from dura.base.states import TERMINAL, OutcomeKind, SleepCause, State
+from dura.base.wait_traits import PRECEDES_CALL
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import InvalidValue
@@ -46,21 +47,28 @@ from dura.values.stored_json import decode, encode
 _MAX_LISTED_STEPS: Final = 20
 
 
+_NO_ADVICE: Final = "sleeps, or waits for other tasks"
+
 _INSTEAD: Final[dict[str, str]] = {
     WaitKind.EVENT: "waits for an event: emit it with `dura emit`",
     WaitKind.MESSAGE: "waits for a message: send one with `dura send`",
     WaitKind.ANSWER: "waits for an answer: give it with `dura answer`",
-}
+    **dict.fromkeys((
+        WaitKind.SLEEP, WaitKind.POLL, WaitKind.TASK, WaitKind.CHILDREN, WaitKind.RATE, WaitKind.LIMIT,
+        WaitKind.FAMILY, WaitKind.AWAITED, WaitKind.SEVERAL,
+    ), _NO_ADVICE),
+}  # fmt: skip
 
 _UNDOING: Final = (
     "the task has started to run its undo steps, so it cannot resume. Once it has ended, "
     "`dura task` shows which steps and undo steps have run."
 )
-_REFUSED_IN: Final[dict[str, str]] = {
+_REFUSED_IN: Final[dict[str, str | None]] = {
     State.RUNNING: "the task is running. Try again when it is sleeping or has failed. If its worker hangs or "
     "has died, stop that worker, pause the queue and release the task first.",
     State.CANCELLED: "the task is cancelled. To resume it with this result, pause its queue and requeue it first.",
     State.COMPLETED: "the task is completed.",
+    **dict.fromkeys((State.PENDING, State.SLEEPING, State.FAILED), None),
 }
 
 
@@ -349,9 +357,9 @@ def _objection(
 ) -> str | None:
     outcome = step.outcome
     if step.wait is not None:
-        if step.wait in (WaitKind.POLL, WaitKind.RATE) or step.in_doubt:
+        if step.wait in PRECEDES_CALL or step.in_doubt:
             return None
-        return f"this step {_INSTEAD.get(step.wait, 'sleeps, or waits for other tasks')}."
+        return f"this step {_INSTEAD.get(step.wait, _NO_ADVICE)}."
     if outcome is None or step.unfit is not None:
         return None
     if outcome.given_by is not None:

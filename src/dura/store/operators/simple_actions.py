@@ -34,10 +34,18 @@ _DELETE_IF_UNRESTRICTED: Final = (
 _MAX_WOKEN_WORKERS: Final = 1_000
 """Maximum number of idle workers that are woken when a queue is resumed."""
 
+_IN_A_STEP: Final = "waits in a step: `dura why` shows what it waits for"
+
 _INSTEAD_OF_WAKING: Final[dict[str, str]] = {
+    WaitKind.EVENT: "waits for event {event!r}: emit it with `dura emit`",
     WaitKind.MESSAGE: "waits for a message: send one with `dura send`",
     WaitKind.ANSWER: "waits for an answer: give it with `dura answer`",
-}
+    WaitKind.LIMIT: "waits until a task that shares its limit frees a slot",
+    **dict.fromkeys((
+        WaitKind.SLEEP, WaitKind.POLL, WaitKind.TASK, WaitKind.CHILDREN, WaitKind.RATE, WaitKind.FAMILY,
+        WaitKind.AWAITED, WaitKind.SEVERAL,
+    ), _IN_A_STEP),
+}  # fmt: skip
 
 
 def extend(tx: Transaction, run_id: str, token: int | None, seconds: float, seen: Seen, by: Actor) -> str:
@@ -85,14 +93,9 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
     if kind == WaitKind.RATE:
         rate_limits.end_turns(tx, task_id)
     elif task.sleep_cause is not None and task.sleep_cause not in WAKEABLE:
-        waits = task.sleep_cause == SleepCause.EVENT
-        what = (
-            f"waits for event {task.wake_event!r}: emit it with `dura emit`" if waits else "sleeps in a step"
-        )
-        if kind == WaitKind.LIMIT:
-            what = "waits until a task that shares its limit frees a slot"
-        elif waits and kind != WaitKind.EVENT:
-            what = _INSTEAD_OF_WAKING.get(kind, "waits in a step: `dura why` shows what it waits for")
+        what = "sleeps in a step"
+        if task.sleep_cause == SleepCause.EVENT or kind == WaitKind.LIMIT:
+            what = _INSTEAD_OF_WAKING.get(kind, _IN_A_STEP).format(event=task.wake_event)
         raise task.refused(
             "wake",
             f"it {what}. Waking is for a task that was spawned with a delay, waits for a retry, or has "

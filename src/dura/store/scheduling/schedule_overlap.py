@@ -10,6 +10,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from dura.base.reserved_names import UNDO_QUESTION, WaitKind
+from dura.base.wait_traits import IN_LINE, NAMES_TASK, sql_list
 from dura.db.connection import Connection
 from dura.store.scheduling import concurrency_limits
 
@@ -31,7 +32,7 @@ _STANDINGS: Final = f"""
         WHEN (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name = '{UNDO_QUESTION}') = 1 THEN 0
         ELSE COALESCE(
             (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.unreached IS NULL
-             AND w.kind IN ('limit', 'rate') LIMIT 1),
+             AND w.kind IN {sql_list(IN_LINE)} LIMIT 1),
             (SELECT 1 FROM dura_calls c WHERE c.task_id = t.task_id AND c.due_at > :now LIMIT 1), 0)
         END
     FROM json_each(:ids) pick CROSS JOIN tasks t ON t.task_id = pick.value
@@ -107,4 +108,4 @@ def _ids(standings: Collection[_Standing]) -> str:
 def _awaited(connection: Connection, waiter: str, kind: str, subject: str) -> list[str]:
     if kind == WaitKind.CHILDREN:
         return [task_id for (task_id,) in connection.execute(_CHILDREN, (waiter, subject)).fetchall()]
-    return [subject] if kind in (WaitKind.TASK, WaitKind.FAMILY) else []
+    return [subject] if kind in NAMES_TASK else []

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from dura.base.ids import made_at
 from dura.base.reserved_names import LIMIT_EVENT, RATE_EVENT, WaitKind
 from dura.base.states import LIVE, TERMINAL, OutcomeKind, SleepCause, State
+from dura.base.wait_traits import NEVER_OVERDUE
 from dura.db.read_transaction import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.db.tables.task_counters import COUNTERS, MESSAGE, REPLACED
@@ -30,15 +31,6 @@ from dura.store.waits.wake_runs import IS_STEP_WAIT
 
 _OLDEST_OF_NAME: Final = 200
 _MAX_WAITERS: Final = 1_000
-
-_NOT_OVERDUE: Final = frozenset(
-    {WaitKind.ANSWER, WaitKind.MESSAGE, WaitKind.LIMIT, WaitKind.RATE, WaitKind.TASK, WaitKind.CHILDREN}
-)
-"""The kinds of waits that do not make a task overdue.
-
-People may take long to answer or to send a message. Waits for limits and rates are judged as backlog, and an
-awaited task is judged under its own name.
-"""
 
 _FIRST_RUN: Final = """
     CASE WHEN t.restarts > 0 THEN (SELECT min(o.started_at) FROM runs o WHERE o.task_id = t.task_id) END,
@@ -374,7 +366,7 @@ def _waiter(tx: ReadTransaction, waits: Sequence[Any], late_after: float) -> Wai
     """Build a `Waiter` from the rows of one task's waits, or return None if the wait cannot be overdue."""
     task_id, _, _, started, first, attempt, moved, unread = waits[0]
     kinds = {each[1] for each in waits}
-    if kinds & _NOT_OVERDUE - ({WaitKind.MESSAGE} if unread else set()):
+    if kinds.intersection(NEVER_OVERDUE) - ({WaitKind.MESSAGE} if unread else set()):
         return None
     is_timer, has_timeout = kinds == {WaitKind.SLEEP}, any(each[2] for each in waits)
     if (

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from dura.base.reserved_names import WaitKind
 from dura.base.states import LIVE, OutcomeKind, State
+from dura.base.wait_traits import PRECEDES_CALL
 from dura.db.connection import Connection
 from dura.db.transaction import Insert, RetryIndividually, Transaction
 from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
@@ -232,7 +232,7 @@ def _check_use(connection: Connection, task_id: str, step: str, *, may_doubt: bo
     ).fetchone()
     if row is None or (may_doubt and doubted_call(row[1]) is not None):
         return
-    if row[2] not in (WaitKind.POLL, WaitKind.RATE):
+    if row[2] not in PRECEDES_CALL:
         raise StepConflict(
             f"step {step!r} of task {task_id} waits for event {row[0]!r}; it cannot also run a "
             "function. Give each step a name of its own."

@@ -15,11 +15,12 @@ corrected, as on a machine without a battery, whose clock starts in 1970.
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, assert_never
 
 from dura.base.clock import FOREVER, add_seconds
 from dura.base.reserved_names import ALL_EVENTS, ANY_EVENT, AWAITED, POLL_EVENT, WaitKind
 from dura.base.states import OutcomeKind, SleepCause
+from dura.base.wait_traits import ENDS_BY_TIME, FOR_TASKS
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import GiveUp, InvalidValue, StepConflict, TaskNotFound, mark
@@ -44,17 +45,10 @@ from dura.store.waits import messages, saved_sleeps
 from dura.store.waits.question_json import is_same_question
 from dura.store.waits.wake_runs import ALL_ROWS, IS_STEP_WAIT, LIMITED, Run, record_awaited
 
-PRECEDES_CALL: Final = (WaitKind.POLL, WaitKind.RATE)
-"""The kinds of waits after which the step's function is called, so that their end is not stored as its outcome."""
-
-ENDS_BY_TIME: Final = (WaitKind.SLEEP, *PRECEDES_CALL)
-
 _YEAR_SECONDS: Final = 365 * 86_400.0
 
 _FEW_WAITS: Final = 16
 """Up to this number of waits, the bulk queries are skipped and each wait is checked separately."""
-
-_KIND_OF_OUTCOME: Final = {WaitKind.ANSWER: OutcomeKind.ANSWER, WaitKind.MESSAGE: OutcomeKind.MESSAGE}
 
 _REGISTERED: Final = "SELECT event_name, timeout_at, question FROM waits WHERE task_id = ? AND step_name = ?"
 
@@ -250,13 +244,18 @@ def examine(tx: Transaction, wanted: Wait, run: Run) -> WaitEnd | OpenWait:
         if known.kind != OutcomeKind.CANCELLED:
             return WaitEnd("", 0, known, is_new=False)
         forget(tx, wanted.task_id, wanted.step)
-    if wanted.kind is WaitKind.POLL:
-        return _next_poll(tx, wanted)
-    if wanted.kind is not WaitKind.RATE:
-        return _event_or_timeout(tx, wanted, run, was_cancelled=known is not None)
-    if turn := waiting_turn(tx.connection, tx.now, wanted.task_id, wanted.step, wanted.event):
-        return OpenWait(wanted.event, wanted.kind, turn.at)
-    return WaitEnd(tx.now, ALL_ROWS, Stored("null"), is_new=False)
+    match wanted.kind:
+        case (
+            WaitKind.EVENT | WaitKind.SLEEP | WaitKind.ANSWER | WaitKind.TASK | WaitKind.CHILDREN
+            | WaitKind.MESSAGE | WaitKind.LIMIT | WaitKind.FAMILY | WaitKind.AWAITED | WaitKind.SEVERAL
+        ):  # fmt: skip
+            return _event_or_timeout(tx, wanted, run, was_cancelled=known is not None)
+        case WaitKind.POLL:
+            return _next_poll(tx, wanted)
+        case WaitKind.RATE:
+            if turn := waiting_turn(tx.connection, tx.now, wanted.task_id, wanted.step, wanted.event):
+                return OpenWait(wanted.event, wanted.kind, turn.at)
+            return WaitEnd(tx.now, ALL_ROWS, Stored("null"), is_new=False)
 
 
 def resolve(tx: Transaction, wanted: Wait, ending: WaitEnd) -> Stored:
@@ -459,16 +458,26 @@ def _happened(connection: Connection, wanted: Wait, event: str, now: str) -> Wai
 
     `event` differs from that of `wanted` for a question that was asked before.
     """
-    if wanted.kind in (WaitKind.TASK, WaitKind.CHILDREN):
-        return _end_of_tasks(connection, wanted.task_id, wanted.kind, wanted.subject, now)
-    if wanted.kind is WaitKind.MESSAGE:
-        row = messages.next_message(connection, wanted.task_id, wanted.subject, wanted.offered)
-    else:
-        row = connection.execute(_EMITTED, (event,)).fetchone()
+    kind: OutcomeKind | None
+    match wanted.kind:
+        case WaitKind.TASK | WaitKind.CHILDREN:
+            return _end_of_tasks(connection, wanted.task_id, wanted.kind, wanted.subject, now)
+        case WaitKind.MESSAGE:
+            row = messages.next_message(connection, wanted.task_id, wanted.subject, wanted.offered)
+            kind = OutcomeKind.MESSAGE
+        case WaitKind.ANSWER:
+            row, kind = connection.execute(_EMITTED, (event,)).fetchone(), OutcomeKind.ANSWER
+        case (
+            WaitKind.EVENT | WaitKind.SLEEP | WaitKind.POLL | WaitKind.RATE | WaitKind.LIMIT | WaitKind.FAMILY
+            | WaitKind.AWAITED | WaitKind.SEVERAL
+        ):  # fmt: skip
+            row, kind = connection.execute(_EMITTED, (event,)).fetchone(), None
+        case _:
+            assert_never(wanted.kind)
     if row is None:
         return None
     at, number, value, classes = row
-    outcome = Stored(value or "null", kind=_KIND_OF_OUTCOME.get(wanted.kind), classes=classes)
+    outcome = Stored(value or "null", kind=kind, classes=classes)
     return WaitEnd(at, number, outcome, message=number if wanted.kind is WaitKind.MESSAGE else None)
 
 
@@ -613,7 +622,7 @@ def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
     That is a wait without a timeout for a task that needs the only slot of the key, which the waiting task
     holds.
     """
-    if wanted.timeout_seconds is not None or wanted.kind not in (WaitKind.TASK, WaitKind.CHILDREN):
+    if wanted.timeout_seconds is not None or wanted.kind not in FOR_TASKS:
         return None
     awaited = (
         "o.task_id = ?" if wanted.kind is WaitKind.TASK else "o.parent_id = t.task_id AND o.parent_step = ?"

@@ -28,6 +28,7 @@ from dura.base.reserved_names import (
     end_of_children,
 )
 from dura.base.states import OutcomeKind, State
+from dura.base.wait_traits import WITHOUT_STEP, sql_list
 from dura.db.statement import with_fragments
 from dura.db.transaction import Transaction
 from dura.records.step_outcomes import REMOVED, CallKind, Stored
@@ -45,7 +46,7 @@ from dura.store.steps.checkpoint_rows import write
 SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
 """The SQL list of the `wake_event` values that a run with several waits can have."""
 
-IS_STEP_WAIT: Final = f"(kind NOT IN ('{WaitKind.AWAITED}', '{WaitKind.FAMILY}', '{WaitKind.LIMIT}'))"
+IS_STEP_WAIT: Final = f"(kind NOT IN {sql_list(WITHOUT_STEP)})"
 """Whether a row of `waits` is a step's own wait, as SQL."""
 
 _WAKING_WAIT: Final = "FROM waits x WHERE x.task_id = r.task_id AND +x.event_name = r.wake_event LIMIT 1"

@@ -36,6 +36,7 @@ from dura.app.execution.steps.retries import Retry, pending_retry
 from dura.base.clock import FOREVER, monotonic, seconds_between
 from dura.base.reserved_names import SLEEP, WaitKind
 from dura.base.states import OutcomeKind, State
+from dura.base.wait_traits import ENDS_BY_TIME
 from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
 from dura.errors import GiveUp, StoreError
@@ -43,7 +44,7 @@ from dura.records.step_outcomes import CANCELLED, FIRED, TIMED_OUT, Entry, Store
 from dura.store.claim_state.running_handler import Listening
 from dura.store.steps.checkpoints import keep_all
 from dura.store.steps.task_history import outcomes_of
-from dura.store.waits.waits import ENDS_BY_TIME, Look, Wait
+from dura.store.waits.waits import Look, Wait
 from dura.workers.aio.async_store_calls import Call, StoreCalls
 from dura.workers.aio.event_loop import Guest, Host, observer
 

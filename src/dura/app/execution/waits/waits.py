@@ -20,6 +20,7 @@ from dura.app.replay.replay import SKIP, Replay, Stop
 from dura.base.argument_checks import check_wait_name
 from dura.base.clock import FOREVER, seconds_between
 from dura.base.reserved_names import WaitKind, WaitTarget
+from dura.base.wait_traits import FOR_TASKS, PRECEDES_CALL
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import StoreError, TaskCancelledError
@@ -38,8 +39,6 @@ _DEADLINE_MARGIN: Final = 1.0
 
 If it still had the worker at the deadline, its pool would treat the run as hung.
 """
-
-_OF_TASKS: Final = (WaitKind.TASK, WaitKind.CHILDREN)
 
 
 class Waits:
@@ -125,7 +124,7 @@ class Waits:
         if (
             not self._replay.collects_undos
             or self._replay.call(wait.step) is not SKIP
-            or wait.kind not in _OF_TASKS
+            or wait.kind not in FOR_TASKS
         ):
             return None
         assert skipping is not None
@@ -165,7 +164,7 @@ class Waits:
         self._replay.record(receiving.step, None)
 
     def _recorded(self, wait: Wait) -> Stored | None:
-        if wait.kind in _OF_TASKS:
+        if wait.kind in FOR_TASKS:
             self._for_tasks[wait.step] = wait
         return self.completed_result(wait) or recorded(self._replay, self._spawns, wait.step)
 
@@ -258,7 +257,7 @@ class Waits:
         if found.parked:
             self._claim.end(ClaimEnd.PARKED)
         # A wait that only precedes a step's call, such as a poll interval, has no stored outcome to record.
-        polls = {each.step for each in wanted if each.step in doubted or each.kind in waits.PRECEDES_CALL}
+        polls = {each.step for each in wanted if each.step in doubted or each.kind in PRECEDES_CALL}
         self._store.note_stored(
             {step: outcome for step, outcome in found.outcomes.items() if step not in polls}
         )

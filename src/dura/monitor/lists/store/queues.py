@@ -247,7 +247,14 @@ def _by_name(snapshot: Snapshot) -> list[NameTotal]:
     )
 
 
-_COUNTED_FROM: Final = {State.PENDING: 48, State.SLEEPING: 60, State.COMPLETED: 78, State.CANCELLED: 130}
+_COUNTED_FROM: Final = {
+    State.RUNNING: 0,
+    State.FAILED: 0,
+    State.PENDING: 48,
+    State.SLEEPING: 60,
+    State.COMPLETED: 78,
+    State.CANCELLED: 130,
+}
 """For each state, the minimum width of the table at which the state's count column is shown."""
 
 
@@ -262,7 +269,7 @@ def _in_state(state: State) -> Column:
         return cell(compact(found), _count_style(state)) if found else cell("·", FAINT)
 
     word = cells.state_word(state)
-    return Column(word.upper(), len(word), shown, min_width=_COUNTED_FROM.get(state, 0), right=True)
+    return Column(word.upper(), len(word), shown, min_width=_COUNTED_FROM[state], right=True)
 
 
 def _took(label: str, median: str, p95: str) -> Column:

@@ -12,6 +12,7 @@ from dura.base.grouping import grouped
 from dura.base.reserved_names import RATE_EVENT, RATE_STEP, SLEEP_EVENT, UNDO_QUESTION, WaitKind
 from dura.base.states import TERMINAL, SleepCause, State
 from dura.base.text.display import folded, number, plural, printable, short_id
+from dura.base.wait_traits import NAMES_TASK, sql_list
 from dura.db.connection import Row
 from dura.db.read_transaction import ReadTransaction
 from dura.monitor.filter_sql import LATEST_FAILURE, WAKE
@@ -93,8 +94,6 @@ SLEEP: Final = f"""
 """  # noqa: S608 - constants
 """The columns that `sleeps` needs of the run `r` and its task `t`, besides `task_id` and `name`."""
 
-_FOR_TASK: Final = (WaitKind.TASK, WaitKind.FAMILY)
-
 
 class Awaited(Enum):
     """What a task is waiting for before it can make progress.
@@ -127,15 +126,49 @@ class Awaited(Enum):
         self.cause, self.countdown, self.untimed = cause, countdown, untimed
 
 
-_BY_KIND: Final[dict[str | None, Awaited]] = {
-    WaitKind.EVENT: Awaited.EVENT, WaitKind.ANSWER: Awaited.ANSWER, WaitKind.MESSAGE: Awaited.MESSAGE,
-    WaitKind.TASK: Awaited.TASK, WaitKind.FAMILY: Awaited.FAMILY, WaitKind.CHILDREN: Awaited.CHILDREN,
-    WaitKind.SEVERAL: Awaited.SEVERAL, WaitKind.LIMIT: Awaited.LIMIT, WaitKind.RATE: Awaited.RATE,
-    WaitKind.POLL: Awaited.POLL,
-}  # fmt: skip
+class _Shown(NamedTuple):
+    """How the lists show a kind of wait."""
+
+    awaited: Awaited | None
+    """None if the run's `SleepCause` decides."""
+    is_cause: bool = False
+    """Whether the kind is shown in place of the `SleepCause`."""
+    is_noun: bool = False
+    """Whether several such waits are counted by the kind's name, as in `2 answers`, and not as `2 things`."""
+    has_details: bool = False
+    """Whether the row in `waits` is read, for its question or its rate."""
+
+
+_BY_KIND: Final = {
+    WaitKind.EVENT: _Shown(Awaited.EVENT),
+    WaitKind.SLEEP: _Shown(None),
+    WaitKind.POLL: _Shown(Awaited.POLL),
+    WaitKind.ANSWER: _Shown(Awaited.ANSWER, is_noun=True, has_details=True),
+    WaitKind.TASK: _Shown(Awaited.TASK, is_noun=True),
+    WaitKind.CHILDREN: _Shown(Awaited.CHILDREN),
+    WaitKind.RATE: _Shown(Awaited.RATE, is_cause=True, has_details=True),
+    WaitKind.MESSAGE: _Shown(Awaited.MESSAGE, is_cause=True),
+    WaitKind.LIMIT: _Shown(Awaited.LIMIT, is_cause=True),
+    WaitKind.FAMILY: _Shown(Awaited.FAMILY),
+    WaitKind.AWAITED: _Shown(None),
+    WaitKind.SEVERAL: _Shown(Awaited.SEVERAL),
+}
+
+_AWAITED: Final[dict[str | None, Awaited | None]] = {kind: shown.awaited for kind, shown in _BY_KIND.items()}
+_CAUSES: Final = [kind for kind, shown in _BY_KIND.items() if shown.is_cause]
+_NOUNS: Final = [kind for kind, shown in _BY_KIND.items() if shown.is_noun]
+_WITH_DETAILS: Final = [kind for kind, shown in _BY_KIND.items() if shown.has_details]
+
+_BY_STATE: Final[dict[str, Awaited | None]] = {
+    State.PENDING: Awaited.WORKER,
+    State.RUNNING: Awaited.FUNCTION,
+    State.SLEEPING: None,
+    **dict.fromkeys(TERMINAL, Awaited.NOTHING),
+}
 
 _BY_CAUSE: Final[dict[str | None, Awaited]] = {
     SleepCause.EVENT: Awaited.EVENT,
+    SleepCause.SLEEP: Awaited.TIMER,
     SleepCause.BACKOFF: Awaited.RETRY,
     SleepCause.DELAY: Awaited.START,
     SleepCause.DEFERRED: Awaited.HANDLER,
@@ -165,10 +198,10 @@ def sleeps(tx: ReadTransaction, runs: Sequence[Row], labels: Labels) -> dict[str
         FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE w.task_id = ? AND +w.event_name = ?
         ORDER BY w.unreached IS NOT NULL, w.timeout_at LIMIT 1
         """,  # noqa: S608 - a constant
-        [(r["task_id"], r["wake_event"]) for r in runs if r["wake_kind"] in (WaitKind.ANSWER, WaitKind.RATE)],
+        [(r["task_id"], r["wake_event"]) for r in runs if r["wake_kind"] in _WITH_DETAILS],
     )
     waits = {row["run_id"]: row for row in rows}
-    ids = {str(run["wake_subject"]) for run in runs if run["wake_kind"] in _FOR_TASK}
+    ids = {str(run["wake_subject"]) for run in runs if run["wake_kind"] in NAMES_TASK}
     # A task that cleanup has removed gets no name.
     tasks = {
         each.task_id: each for each in labels.named(tx, [AwaitedTask(task_id=i) for i in ids]) if each.name
@@ -186,7 +219,7 @@ def sleeps(tx: ReadTransaction, runs: Sequence[Row], labels: Labels) -> dict[str
             wait_step=rate.step_name if rate else run["wake_step"] and str(run["wake_step"]),
             asks=question.text if question else None,
             asks_before_undo=question is not None and question.before_undo,
-            awaited_task=tasks.get(run["wake_subject"]) if kind in _FOR_TASK else None,
+            awaited_task=tasks.get(run["wake_subject"]) if kind in NAMES_TASK else None,
             unfit=run["unfit_code"] and str(run["unfit_code"]),
             rate=rate,
             retry=retry,
@@ -275,7 +308,7 @@ def remaining(tx: ReadTransaction, task_id: str, kind: str | None, subject: str 
     if kind == WaitKind.SEVERAL:
         kinds = tx.rows(
             f"""
-            SELECT CASE WHEN kind IN ('answer', 'task') THEN kind ELSE 'thing' END, COUNT(*)
+            SELECT CASE WHEN kind IN {sql_list(_NOUNS)} THEN kind ELSE 'thing' END, COUNT(*)
             FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL GROUP BY 1
             """,  # noqa: S608 - constants
             (task_id,),
@@ -400,20 +433,19 @@ def error_line(reason: str | None) -> str | None:
 
 def awaited_by(row: TaskRow | Sleeper) -> Awaited:
     """Return what a task or a sleeping run waits for."""
-    if isinstance(row, TaskRow) and row.state != State.SLEEPING:
-        by_state: dict[str, Awaited] = {State.PENDING: Awaited.WORKER, State.RUNNING: Awaited.FUNCTION}
-        return by_state.get(row.state, Awaited.NOTHING)
+    if isinstance(row, TaskRow) and (awaited := _BY_STATE.get(row.state, Awaited.NOTHING)) is not None:
+        return awaited
     cause = row.cause if isinstance(row, Sleeper) else row.sleep_cause
     if cause == SleepCause.DEFERRED:
         return Awaited.CODE if row.activity.unfit else Awaited.HANDLER
     if cause == SleepCause.DELAY and row.debounce is not None and row.debounce.key is not None:
         return Awaited.DEBOUNCE
-    return _BY_KIND.get(row.activity.wait_kind) or _BY_CAUSE.get(cause, Awaited.TIMER)
+    return _AWAITED.get(row.activity.wait_kind) or _BY_CAUSE.get(cause, Awaited.TIMER)
 
 
 def shown_cause(row: TaskRow | Sleeper) -> str | None:
     """Return the `WaitKind` of a wait for a limit, a rate or a message, and otherwise the stored `SleepCause`."""
-    if row.activity.wait_kind in (WaitKind.LIMIT, WaitKind.RATE, WaitKind.MESSAGE):
+    if row.activity.wait_kind in _CAUSES:
         return row.activity.wait_kind
     return row.cause if isinstance(row, Sleeper) else row.sleep_cause
 
@@ -456,7 +488,11 @@ def waits_for(row: TaskRow | Sleeper) -> Cell:
             return cell("its time to resume")
         case Awaited.START | Awaited.TIMER:
             return cell(kind.untimed)
-        case _:
+        case (
+            Awaited.NOTHING | Awaited.WORKER | Awaited.FUNCTION | Awaited.EVENT | Awaited.ANSWER
+            | Awaited.MESSAGE | Awaited.TASK | Awaited.FAMILY | Awaited.CHILDREN | Awaited.SEVERAL
+            | Awaited.LIMIT | Awaited.RATE | Awaited.DEBOUNCE | Awaited.POLL
+        ):  # fmt: skip
             return cell(
                 Name(wait_words(activity.wait_kind, activity.wait_subject, row.remaining) or kind.untimed),
                 "cyan",
@@ -475,8 +511,14 @@ def wait_words(kind: str | None, subject: str, remaining: Remaining | None = Non
         WaitKind.LIMIT: f"a free slot in limit '{subject}'",
         WaitKind.RATE: f"its reserved time in rate limit '{subject}'",
         WaitKind.MESSAGE: "a message" if subject == "default" else f"a message on {subject}",
+        WaitKind.ANSWER: Awaited.ANSWER.untimed,
+        WaitKind.POLL: Awaited.POLL.untimed,
+        WaitKind.FAMILY: Awaited.FAMILY.untimed,
+        WaitKind.SEVERAL: Awaited.SEVERAL.untimed,
+        WaitKind.SLEEP: Awaited.TIMER.untimed,
+        WaitKind.AWAITED: Awaited.TIMER.untimed,
     }
-    return printable(words.get(kind, _BY_KIND.get(kind, Awaited.TIMER).untimed))
+    return printable(words.get(kind, Awaited.TIMER.untimed))
 
 
 def failed_attempt(row: Sleeper | TaskRow, error: str) -> Cell:

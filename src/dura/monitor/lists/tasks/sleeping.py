@@ -29,8 +29,12 @@ _THEN: Final = {
     Awaited.RATE: "continues",
     Awaited.HANDLER: "checks again",
     Awaited.CODE: "checks again",
-}
-"""What a task does at its due time. Every other wait times out then."""
+    **dict.fromkeys((
+        Awaited.NOTHING, Awaited.WORKER, Awaited.FUNCTION, Awaited.EVENT, Awaited.ANSWER, Awaited.MESSAGE,
+        Awaited.TASK, Awaited.FAMILY, Awaited.CHILDREN, Awaited.SEVERAL, Awaited.LIMIT,
+    ), "times out"),
+}  # fmt: skip
+"""What a task does at its due time."""
 
 
 def kind_of(row: Waiting) -> Awaited:
@@ -113,7 +117,7 @@ def _countdown(row: Waiting, context: CellContext) -> Cell:
 def _then(row: Waiting, context: CellContext) -> Cell:
     if row.queue in context.paused_queues:
         return cell("queue paused", "yellow")
-    return cell(_THEN.get(kind_of(row), "times out") if due_at(row) else "no timeout", FAINT)
+    return cell(_THEN[kind_of(row)] if due_at(row) else "no timeout", FAINT)
 
 
 WAITING: Final[Table[Waiting]] = Table(

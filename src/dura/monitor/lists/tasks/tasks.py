@@ -450,7 +450,11 @@ def _doing(task: TaskRow, context: CellContext) -> tuple[Cell, tuple[str, str]] 
             return (("awaits ", FAINT), (waits_for(task)[0][0], "")), _time_left(task, now, "  {} left")
         case Awaited.FAMILY | Awaited.CODE | Awaited.HANDLER:
             return (("awaits ", FAINT), *waits_for(task)), _NO_TIME
-        case _:
+        case (
+            Awaited.NOTHING | Awaited.WORKER | Awaited.FUNCTION | Awaited.ANSWER | Awaited.CHILDREN
+            | Awaited.SEVERAL | Awaited.LIMIT | Awaited.RATE | Awaited.RETRY | Awaited.DEBOUNCE
+            | Awaited.START | Awaited.POLL | Awaited.TIMER
+        ):  # fmt: skip
             return None
 
 
