@@ -47,8 +47,15 @@ from dura.errors import (
 )
 from dura.parsing.durations import DEFAULT_LEASE_SECONDS
 from dura.records import ClaimedTask, FullTaskInfo
+from dura.store.claim_state.held_claim import (
+    Claim,
+    ClaimEnd,
+    claim_of,
+    current,
+    find_claim,
+    leave_for_next_handler,
+)
 from dura.store.claims import fencing, settle_and_claim
-from dura.store.claims.claim import Claim, ClaimEnd, claim_of, current, find_claim, leave_for_next_handler
 from dura.store.claims.deadlines import Ended
 from dura.store.claims.fencing import NO_LONGER_HELD
 from dura.store.claims.outage_retry import (
@@ -288,7 +295,7 @@ def settle(claim: Claim, settlement: Settlement | None) -> None:
 def report_end(claim: Claim) -> None:
     """Call the final hooks of a run whose outcome is stored."""
     if (run := claim.run) is not None:
-        claim.run = None  # Break the reference cycle between the run and its claim.
+        claim.detach_run()
         copy_context().run(run.report)
         claim.let_go()
 
@@ -321,7 +328,7 @@ def run_handler(
             claim.enter(executing, engine.database.stopwatch())
             if "django.db" in sys.modules:
                 django_connections.renew()
-                claim.handler.outer_atomics = django_connections.atomic_depth()
+                claim.handler.note_outer_atomics(django_connections.atomic_depth())
             if task.reclaims:
                 _allow_for_overrun(engine, claim)
             result = variables.run(handler, engine, task)

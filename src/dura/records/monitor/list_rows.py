@@ -11,6 +11,7 @@ from typing import Final
 
 from dura.base.reserved_names import WaitKind
 from dura.base.runtime.lazy_dataclass import dataclass
+from dura.base.wait_traits import TIMERS
 from dura.records.code_change import CodeChange
 from dura.records.monitor.pools import PoolRow, Progress, Remaining, StaleRun, StepInProgress
 from dura.records.monitor.task_detail import (
@@ -434,7 +435,7 @@ class Waiter(Labelled):
     @property
     def is_timer(self) -> bool:
         """Internal: whether the step sleeps, or waits for its next poll."""
-        return self.kind in (WaitKind.SLEEP, WaitKind.POLL)
+        return self.kind in TIMERS
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -25,8 +25,8 @@ from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import DamagedValue, EngineError, NotStorable, StoreBusy
 from dura.records import ClaimedTask
+from dura.store.claim_state.held_claim import Claim, find_claim
 from dura.store.claims import deadlines
-from dura.store.claims.claim import Claim, find_claim
 from dura.store.claims.fencing import live_claims
 from dura.store.claims.wake_due_runs import is_more_than_a_batch_due, promote_due
 from dura.store.queries.task_info import full_info
@@ -113,7 +113,7 @@ class RunWatch:
         unwanted = [task for task in tasks if not _may_go_on(task, live)]
         for task in unwanted:
             if driver := find_claim(task.run_id, task.claim_token).handler.driver:
-                driver.is_unwanted = True
+                driver.note_unwanted()
         self._async_runs.interrupt(unwanted)
         for task_id in {task_id for task_id, step in waits if step in listening[task_id].steps}:
             listening[task_id].notify()
@@ -257,7 +257,7 @@ class _HookThreads:
         self._calls.append(call)
         if not self._is_awaited:
             self._is_awaited = True
-            self._engine.database.at_pool_end.append(self._finish)
+            self._engine.database.call_at_pool_end(self._finish)
 
     def keep_up(self) -> None:
         """Start one more thread if calls are waiting; call it about once a second."""

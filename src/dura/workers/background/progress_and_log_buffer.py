@@ -25,8 +25,8 @@ from dura.db.backend import PATIENCE
 from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
+from dura.store.claim_state.held_claim import Claim, current
 from dura.store.claims import fencing
-from dura.store.claims.claim import Claim, current
 from dura.store.steps.task_history import read_log
 from dura.values.stored_json import encode
 
@@ -116,7 +116,7 @@ def note_line(claim: Claim, record: logging.LogRecord) -> None:
         line = _formatted(record)
     except Exception:  # noqa: BLE001 - the application's handlers report a record that cannot be formatted
         return
-    claim.handler.logged_at = claim.database.stopwatch()
+    claim.handler.note_log_line(claim.database.stopwatch())
     with _lock:
         _journal(claim).lines.append(_encodable(line[:_MAX_LINE_CHARS]))
 

@@ -20,7 +20,7 @@ from dura.app.execution.execution import Execution
 from dura.base.runtime.lazy_dataclass import dataclass
 from dura.base.runtime.locks import Lock
 from dura.errors import NotStorable, Unfit
-from dura.store.claims.claim import current
+from dura.store.claim_state.held_claim import current
 from dura.store.waits.messages import NewMessage
 from dura.workers.django_connections import atomic_depth
 
