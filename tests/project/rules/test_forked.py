@@ -1,6 +1,7 @@
 """A forked program does what the same program does in a new interpreter."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+import dura
 from support.processes import forked
 from support.processes.waiting import wait_until
 
@@ -52,6 +54,17 @@ def test_a_signal_ends_it(number):
 def test_an_exception_is_printed_and_fails_it():
     done = forked.run([sys.executable, "-c", "1 / 0"], capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr.splitlines()[-1]) == (1, "ZeroDivisionError: division by zero")
+
+
+def test_it_has_the_dura_that_the_tests_have_imported(tmp_path):
+    shutil.copytree(Path(dura.__file__).parent, tmp_path / "dura")
+    program = (
+        "import sys; from support.processes import forked\n"
+        "forked.run([sys.executable, '-c', 'import dura; print(dura.__file__)'], timeout=60)"
+    )
+    variables = os.environ | {"PYTHONPATH": f"{tmp_path}{os.pathsep}{Path(__file__).parents[2]}"}
+    printed = subprocess.check_output([sys.executable, "-c", program], env=variables, text=True, timeout=120)
+    assert Path(printed.strip()) == tmp_path / "dura/__init__.py"
 
 
 def test_it_does_not_outlive_a_process_of_pytest_that_is_killed():

@@ -6,6 +6,7 @@ The keeper reports the program's id and its exit code. It kills the program if t
 """
 
 import builtins
+import dataclasses
 import gc
 import io
 import json
@@ -30,7 +31,10 @@ def preload():
     package = Path(dura.__file__).parent
     for folder in PRELOADED:
         for file in sorted(package.glob(f"{folder}/**/[!_]*.py")):
-            import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
+            module = import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
+            for value in list(vars(module).values()):
+                if isinstance(value, type):
+                    dataclasses.is_dataclass(value)  # This makes a dataclass of dura generate its methods.
     import_module("pytest")  # Many programs import helpers of the tests.
     runpy.run_path(str(Path(__file__).with_name("sqlite_limits.py")))["use_default_limits"]()
     gc.freeze()  # Or each collection would make the program copy the server's memory.

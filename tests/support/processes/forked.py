@@ -18,6 +18,8 @@ import sys
 from functools import cache
 from pathlib import Path
 
+import dura
+
 _SERVER = Path(__file__).with_name("fork_server.py")
 
 
@@ -93,9 +95,11 @@ def _server():
     """Start the server of this process, and return the socket that leads to it."""
     ours, theirs = socket.socketpair()
     with theirs:
-        # With -E, the server has nothing of the `PYTHONPATH` that the first of its tests has set.
-        command = [sys.executable, "-E", "-P", _SERVER]
-        process = subprocess.Popen(command, stdin=theirs, stdout=subprocess.DEVNULL)
+        # It must import the dura that is being tested, but nothing else that its first test has set for Python.
+        variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+        variables["PYTHONPATH"] = str(Path(dura.__file__).parents[1])
+        command = [sys.executable, "-P", _SERVER]
+        process = subprocess.Popen(command, env=variables, stdin=theirs, stdout=subprocess.DEVNULL)
 
     @atexit.register
     def stop():
