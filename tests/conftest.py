@@ -2,13 +2,11 @@
 
 import gc
 import os
-import shlex
 import shutil
 import signal
 import sys
 import threading
 import time
-from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -26,13 +24,14 @@ from support.processes.sqlite_limits import use_default_limits
 from support.runner.cpu_time import CpuTime
 from support.runner.distribution import Scheduler
 from support.runner.hanging import Hanging
+from support.runner.marks import cannot_match, combined, usual_expression
 from support.runner.searching import SOAK, SOAK_SEED
-from support.runner.suites import SERVER_CI, SUITES, belongs, covering, is_in, one_in
 from support.stores.clocks import ManualClock
 from support.stores.counts import Count, Counts, counter
 from support.stores.stores import Address, NewStore, rows
 lazy from support.postgres.server import LocalServer
 
+_TESTS = Path(__file__).parent
 _EARLIER_THREADS = pytest.StashKey[list[threading.Thread]]()
 
 
@@ -40,22 +39,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--postgres", action="store_true", help="run the tests that take a store on PostgreSQL")
     parser.addoption("--hosted", action="store_true", help="the same, on a server that is like a hosted one")
     parser.addoption(
-        "--sample", action="store_true", help="run only some cases of the tests marked `sampled`"
-    )
-    parser.addoption(
-        "--suite",
-        action="append",
-        default=[],
-        choices=SUITES,
-        help="leave out the files that are not in this suite",
-    )
-    parser.addoption(
         "--borrowed-loop",
         choices=("asyncio", "uvloop"),
         help="run async tasks on a borrowed loop of this library, as `aworkers` does",
     )
-    parser.addoption("--one-in", type=int, default=1, metavar="N", help="run every n-th test of each file")
-    parser.addoption("--commit", default="", help="decides which tests `--one-in` takes")
     parser.addoption(
         "--hung-after",
         type=float,
@@ -71,10 +58,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.option.postgres |= config.option.hosted
-    config.addinivalue_line("markers", "sampled(every): with --sample, only every n-th of its cases runs")
-    config.addinivalue_line(
-        "markers", "combining(size): only enough cases run to combine all values of any `size` parameters"
-    )
+    config.option.markexpr = config.option.markexpr or usual_expression(config.args)
     # Their assertions are to say what they compared, as those in tests do, whoever imports them first.
     pytest.register_assert_rewrite(
         "simulations.reference_model",
@@ -121,53 +105,16 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(OpenFiles())
 
 
-def pytest_report_header(config: pytest.Config) -> str | None:
-    if (every := config.getoption("--one-in")) == 1:
-        return None
-    command = shlex.join([".venv/bin/pytest", *config.invocation_params.args, "--collect-only", "-q"])
-    return f"sample: one test in {every}, chosen by commit {config.getoption('--commit')}. To list them: {command}"
-
-
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """`tests/db/sqlite` is about files, and `tests/db/postgres` about servers. Integrations and examples name or list their files for servers."""
-    has_tests = collection_path.match("test_*.py")
-    if has_tests and not all(belongs(collection_path, suite) for suite in config.getoption("--suite")):
+    if collection_path.match("test_*.py") and cannot_match(collection_path, config.option.markexpr):
         return True
-    is_on_server = config.getoption("--postgres")
-    of_integration = is_in(collection_path, "contrib") or collection_path.parent.name == "examples"
-    if has_tests and of_integration and is_on_server:
-        return not ("postgres" in collection_path.name or is_in(collection_path, *SERVER_CI)) or None
-    return is_in(collection_path, "db/sqlite" if is_on_server else "db/postgres") or None
+    other_database = "sqlite" if config.getoption("--postgres") else "postgres"
+    return collection_path == _TESTS / "db" / other_database or None
 
 
 def _runs_on_postgres(item: pytest.Item) -> bool:
     takes_a_store = "server" in getattr(item, "fixturenames", ()) and not item.get_closest_marker("sqlite")
-    return takes_a_store or is_in(item.path, "db/postgres")
-
-
-def _sample(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """Of a test with the mark `sampled`, the first case and every n-th after it; all cases of the others."""
-    cases: Counter[str] = Counter()
-    for item in items:
-        mark, test = item.get_closest_marker("sampled"), item.nodeid.partition("[")[0]
-        if mark is None or cases[test] % mark.kwargs["every"] == 0:
-            yield item
-        cases[test] += 1
-
-
-def _combined(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """Of a test with the mark `combining`, the cases that `covering` chooses; all cases of the others."""
-    marked: defaultdict[tuple[str, int], dict[tuple[str, ...], pytest.Item]] = defaultdict(dict)
-    for item in items:
-        if mark := item.get_closest_marker("combining"):
-            case = tuple(item.callspec._idlist)  # It has one name for each `parametrize`.
-            marked[item.nodeid.partition("[")[0], *mark.args][case] = item
-    left_out = {
-        cases[case]
-        for (_, size), cases in marked.items()
-        for case in cases.keys() - covering(list(cases), size)
-    }
-    return (item for item in items if item not in left_out)
+    return takes_a_store or item.path.is_relative_to(_TESTS / "db" / "postgres")
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduler:
@@ -179,10 +126,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = filter(_runs_on_postgres, items)
     if not config.getoption("--hosted"):
         items[:] = [item for item in items if not item.get_closest_marker("hosted")]
-    items[:] = _combined(items)
-    if config.getoption("--sample"):
-        items[:] = _sample(items)
-    items[:] = one_in(config.getoption("--one-in"), config.getoption("--commit"), items)
+    items[:] = combined(items)
     if SOAK:
         # The time may end in the middle of a round, so each round begins with other files.
         items.sort(key=lambda item: Random(f"{SOAK_SEED} {item.nodeid.partition('::')[0]}").random())

@@ -22,7 +22,7 @@ from support.processes.sandboxes import sandbox_on
 from support.runner.searching import SOAK, usual_or_new
 from values.unions import UNIONS
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.server]
 
 _TAGGED: Final = ("tagged answer", "tagged set-result")
 

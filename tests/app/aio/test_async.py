@@ -11,7 +11,7 @@ from dura.testing import Sandbox
 from support.processes.waiting import wait_until
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.borrowed]
 
 
 @pytest.fixture

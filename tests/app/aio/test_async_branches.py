@@ -16,7 +16,7 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.borrowed]
 
 
 @pytest.fixture

@@ -29,6 +29,8 @@ from dura.app.client import run_off_loop, spawn_batcher
 from dura.store.queries.engine_queries import ended
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.server
+
 tenant = ContextVar("tenant", default="nobody")
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from dura.app.missing_await import needs_await
 
+pytestmark = pytest.mark.borrowed
+
 EXPRESSIONS = [
     "{}", "({} or no)", "(no or {})", "({} and yes)", "(yes and {})", "(yes and {} or no)", "({} if yes else no)",
     "(no if no else {})", "(yes if {} else no)", "(y := {})", "[{}, not no][0]", "({}, 1 == yes)[0]", "(not {})",

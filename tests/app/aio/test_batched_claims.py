@@ -23,6 +23,8 @@ from support.processes.waiting import wait_until
 from support.stores.pools import hurry
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 
 class Backlog:
     """Async tasks that wait for `may_end`, and the sizes of the batches in which they were claimed."""

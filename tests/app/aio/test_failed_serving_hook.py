@@ -21,6 +21,8 @@ from support.processes.waiting import wait_until
 from support.stores.pools import hurry
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.borrowed
+
 
 class Shop:
     """An application whose tasks have one attempt. The next `failures` openings of its hook fail."""

@@ -3,7 +3,11 @@
 import asyncio
 import threading
 
+import pytest
+
 from dura import Dura
+
+pytestmark = pytest.mark.borrowed
 
 
 async def place() -> tuple[str, str]:

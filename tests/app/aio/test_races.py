@@ -13,6 +13,8 @@ from app.stored import stored
 from dura import AsyncContext, Dura, GiveUp, RetryAfter, Step
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.borrowed
+
 
 async def first_of(**calls):
     tasks = {asyncio.ensure_future(call): name for name, call in calls.items()}

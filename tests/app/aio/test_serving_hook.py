@@ -12,6 +12,8 @@ from support.processes.waiting import wait_until
 from support.stores.pools import hurry
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.borrowed
+
 
 class Clients:
     """Notes what happens to it."""

@@ -18,6 +18,8 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.pools import hurry
 
+pytestmark = [pytest.mark.server, pytest.mark.borrowed]
+
 
 @pytest.fixture
 def app(engine, path, monkeypatch):

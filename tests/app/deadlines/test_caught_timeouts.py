@@ -6,7 +6,7 @@ import pytest
 
 from dura import AsyncContext, Step, TaskFailed
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 @pytest.fixture(params=["the function", "step 'collect'"])

@@ -17,6 +17,8 @@ from dura.store.claims import settle_and_claim
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.borrowed
+
 
 @pytest.fixture
 def release():

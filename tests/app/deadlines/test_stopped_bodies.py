@@ -14,6 +14,8 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.pools import hurry
 
+pytestmark = pytest.mark.borrowed
+
 FIVE, ALL = list(range(5)), list(range(50))
 
 

@@ -21,7 +21,7 @@ from dura.values.codecs.codec import parts_of
 from dura.workers.aio.blocked_loop_watch import LoopWatch
 from dura.workers.aio.event_loop import new_loop, observer
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.windows]
 
 
 def run(coroutine: Coroutine[Any, Any, Any]) -> Any:

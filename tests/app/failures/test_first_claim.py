@@ -95,7 +95,6 @@ HISTORIES = [
 ]
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("end", ["cancelled", "failed"])
 @pytest.mark.parametrize(
     ("history", "is_refunded"), HISTORIES, ids=[", ".join(ways) for ways, _ in HISTORIES]

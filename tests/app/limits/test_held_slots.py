@@ -23,6 +23,8 @@ from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.pools import hurry
 
+pytestmark = pytest.mark.server
+
 SITE = Limit('site "é"')
 
 

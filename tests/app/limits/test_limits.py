@@ -13,7 +13,7 @@ from dura.testing import Sandbox
 from support.stores.claims import claim
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 AnyTask = Task[..., ..., Any]
 

@@ -73,7 +73,6 @@ def fetch(deploy):
     return deploy(TEN_A_SECOND)
 
 
-@pytest.mark.sampled(every=3)
 def test_the_rate_is_kept_and_used_with_two_runs_per_task_and_no_failure(sandbox, fetch, calls):
     handles = [fetch.spawn(page) for page in range(40)]
     runs = sandbox.advance(seconds=4.4)  # 90 % of the rate
@@ -83,7 +82,6 @@ def test_the_rate_is_kept_and_used_with_two_runs_per_task_and_no_failure(sandbox
     assert {(each.status(), each.info().attempts) for each in handles} == {("completed", 1)}
 
 
-@pytest.mark.sampled(every=3)
 def test_tasks_whose_turns_have_passed_during_downtime_do_not_start_together(sandbox, fetch, calls):
     for page in range(35):
         fetch.spawn(page)
@@ -160,7 +158,6 @@ def test_a_task_that_resumes_does_not_pay_again(sandbox, app):
     assert second.status() == "completed"
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(("sizes", "used"), [([5, 20, 60], 0.9), ([5, 20, 1000], 0.6)])
 def test_costs_add_up_and_a_costly_step_gets_its_turn_among_cheap_ones(
     sandbox, app, call, calls, sizes, used
@@ -195,7 +192,6 @@ def test_parallel_steps_take_turns(sandbox, app, call, calls):
     assert (len(calls), busiest(calls, 1)) == (25, 10)
 
 
-@pytest.mark.sampled(every=3)
 def test_the_turns_of_cancelled_tasks_go_to_those_behind_them(sandbox, fetch, calls):
     handles = [fetch.spawn(page) for page in range(40)]
     sandbox.drain()
@@ -241,7 +237,6 @@ def test_waking_a_task_lets_it_ask_again_and_never_exceeds_the_rate(sandbox, app
     assert (second.status(), third.status(), calls) == ("completed", "completed", [0, 0, 0])
 
 
-@pytest.mark.sampled(every=3)
 def test_a_paused_queue_does_not_hold_up_others_nor_start_all_at_once(sandbox, app, fetch, calls):
     for page in range(25):
         fetch.options(queue="bulk").spawn(page)
@@ -256,7 +251,6 @@ def test_a_paused_queue_does_not_hold_up_others_nor_start_all_at_once(sandbox, a
     assert (len(calls), busiest(calls, 1)) == (26, 10)
 
 
-@pytest.mark.sampled(every=3)
 def test_requeued_tasks_keep_the_rate(sandbox, app, fetch, calls):
     handles = [fetch.spawn(page) for page in range(25)]
     sandbox.drain()

@@ -73,7 +73,6 @@ def free_since(made, cost, rate):
     return 0
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("seed", range(6))
 def test_a_rate_is_kept_and_used_in_the_order_of_priority_and_arrival(sandbox, seed):
     chance = random.Random(seed)
@@ -211,7 +210,6 @@ def test_a_line_asks_once_more_if_a_pool_with_the_old_rate_has_answered(sandbox)
     assert program.began == {0: 0, 1: 300}
 
 
-@pytest.mark.sampled(every=2)
 def test_many_urgent_calls_pass_a_backlog_which_keeps_its_order_and_needs_no_more_runs(sandbox, kind):
     program = Program(sandbox, Rate("api", 1, per=10))
     for number in range(50):

@@ -26,6 +26,8 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.borrowed
+
 
 @dataclass
 class Order:

@@ -12,7 +12,7 @@ from dura.store.waits import messages
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.borrowed]
 
 
 @dataclass

@@ -19,7 +19,7 @@ from dura import (
 )
 from dura.testing import Sandbox
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 class Size(Enum):

@@ -23,6 +23,8 @@ from dura import (
 from dura.store.waits import streams
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = [pytest.mark.server, pytest.mark.borrowed]
+
 
 @dataclass
 class Token:

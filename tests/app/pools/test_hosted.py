@@ -7,7 +7,7 @@ import pytest
 from dura import Dura
 from support.stores.stores import Address, own_connection
 
-pytestmark = pytest.mark.hosted
+pytestmark = [pytest.mark.hosted, pytest.mark.server]
 
 
 def assert_restricted(app: Dura) -> None:

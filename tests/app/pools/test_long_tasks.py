@@ -12,6 +12,8 @@ from support.stores.clocks import ManualClock
 from support.stores.pools import hurry
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 LEASE_SECONDS = 120
 
 

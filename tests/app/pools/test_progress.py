@@ -19,6 +19,8 @@ from support.processes.waiting import wait_until
 from support.stores.claims import claim
 from support.stores.stores import Address, plain, rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def app(path: Address) -> Dura:

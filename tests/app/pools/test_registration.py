@@ -26,6 +26,8 @@ from support.stores.clocks import ManualClock
 from support.stores.pools import hurry, seen
 from support.stores.stores import Address, refusing, rows
 
+pytestmark = pytest.mark.server
+
 
 @dataclass
 class Tree:

@@ -20,7 +20,7 @@ from dura.values.codecs.builder import codec_of
 from support.processes.waiting import OWN_CONSOLE, press_ctrl_c
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.windows]
 
 
 def run_program(program: str, *arguments: object, **variables: str) -> list[str]:

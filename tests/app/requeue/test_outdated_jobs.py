@@ -11,6 +11,8 @@ from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import FailureKey, TaskQuery, Want
 from support.processes.shells import split
 
+pytestmark = pytest.mark.server
+
 
 class Shop:
     def __init__(self):

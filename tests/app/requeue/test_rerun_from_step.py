@@ -28,6 +28,8 @@ from dura.actions.spawn_actions import RerunFromStep
 from dura.monitor.describe_preview import sentences
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def dura(app, capsys):

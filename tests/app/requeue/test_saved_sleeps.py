@@ -13,6 +13,8 @@ from dura.store.waits.saved_sleeps import resumes_at
 from dura.testing import Sandbox
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.borrowed
+
 DAY = timedelta(days=1)
 
 

@@ -14,7 +14,7 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, rows, trace
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 DAY = timedelta(days=1)
 

@@ -16,6 +16,8 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain, rows
 
+pytestmark = pytest.mark.server
+
 HOUR = timedelta(hours=1)
 
 

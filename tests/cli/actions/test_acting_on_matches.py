@@ -14,6 +14,8 @@ from support.processes.sandboxes import sandbox_on
 from support.stores.claims import claim
 from support.stores.stores import Address, dump
 
+pytestmark = pytest.mark.server
+
 
 def changed(done: Done) -> list[str]:
     return [each["task_id"] for each in done.json["outcomes"] if each["done"]]

@@ -31,7 +31,7 @@ from support.processes.shells import split
 from support.stores.claims import claim
 from support.stores.stores import Address, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def spawned(engine: DurableEngine) -> Target:

@@ -21,6 +21,8 @@ from support.processes.sandboxes import sandbox_on
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, rows
 
+pytestmark = pytest.mark.server
+
 SECRET = "marker-of-user-seven"
 
 

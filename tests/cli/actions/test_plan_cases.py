@@ -14,7 +14,7 @@ from dura.testing import Sandbox
 from support.postgres.server import LocalServer
 from support.processes.sandboxes import sandbox_on
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 @pytest.fixture

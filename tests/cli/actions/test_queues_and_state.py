@@ -11,7 +11,7 @@ from dura.base.store_address import is_server
 from support.processes.shells import split
 from support.stores.stores import dump, plain, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def test_cleanup_removes_what_ended_longer_ago_and_nothing_else(dura: Command, shop: Shop) -> None:

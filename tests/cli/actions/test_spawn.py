@@ -19,7 +19,7 @@ from support.stores.claims import claim
 from support.stores.registered import registered
 from support.stores.stores import Address, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 @pytest.fixture

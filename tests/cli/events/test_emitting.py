@@ -8,7 +8,7 @@ import pytest
 from cli.program.shop import Command, Shop
 from support.stores.stores import dump, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le")
 

@@ -11,7 +11,7 @@ from dura.testing import Sandbox
 from support.scenarios import asking
 from support.stores.stores import dump, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def store() -> str:

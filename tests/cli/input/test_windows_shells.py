@@ -20,6 +20,8 @@ from dura_tui.actions.writer import commands
 from support.processes.shells import split
 from support.scenarios.odd_values import odd_text, odd_value
 
+pytestmark = pytest.mark.windows
+
 SHARED = {
     r"C:\data\shop.db": r"C:\data\shop.db",
     r"C:\My Shop (old)\R&D.db": r'"C:\My Shop (old)\R&D.db"',

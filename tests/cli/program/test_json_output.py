@@ -31,7 +31,6 @@ def printed(main: Callable[[Sequence[str]], int], encoding: str, *words: str) ->
     return json.loads(text, parse_constant=pytest.fail)
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "latin-1", "shift_jis", "cp437"])
 def test_every_stored_value_is_printed_as_json_of_the_same_value(
     engine: DurableEngine, path: Address, encoding: str

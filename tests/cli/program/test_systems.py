@@ -25,7 +25,7 @@ from dura_tui.actions.writer import commands
 from support.processes.waiting import wait_until
 from support.runner.needs import require_group
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.windows]
 
 TEXT = "Zoë → 表 🚲"
 

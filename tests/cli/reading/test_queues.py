@@ -6,7 +6,7 @@ from cli.program.shop import Command, Shop
 from dura import DurableEngine
 from support.stores.stores import dump, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def test_a_paused_queue_is_named_with_who_paused_it_and_why(dura: Command, shop: Shop) -> None:

@@ -11,6 +11,8 @@ from dura.cli.commands import COMMANDS
 from support.stores.claims import started
 from support.stores.stores import Address, dump
 
+pytestmark = pytest.mark.server
+
 SECRET = "hunter2-qX7"
 
 

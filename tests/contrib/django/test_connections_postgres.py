@@ -9,6 +9,8 @@ import pytest
 
 from support.postgres.server import LocalServer
 
+pytestmark = pytest.mark.server
+
 HERE = Path(__file__).parent
 
 

@@ -10,6 +10,8 @@ import pytest
 from support.postgres.server import LocalServer
 from support.stores.stores import own_connection
 
+pytestmark = pytest.mark.server
+
 PROGRAM = Path(__file__).with_name("database_program.py")
 
 

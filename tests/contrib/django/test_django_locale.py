@@ -4,7 +4,11 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from support.runner.needs import require_group
+
+pytestmark = pytest.mark.sqlite
 
 PROGRAM = """
 import json, sys, django, dura

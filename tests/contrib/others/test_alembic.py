@@ -21,6 +21,8 @@ from releases.manual.manuals import manuals
 from releases.stores.dumps import script_of
 from support.stores.stores import own_connection
 
+pytestmark = pytest.mark.server
+
 PAGE = "docs/howto/transactions.md"
 manual = manuals(PAGE)
 

@@ -30,6 +30,8 @@ from support.processes.sandboxes import sandbox_on
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.sqlite
+
 
 class Traces:
     """What the SDK has recorded of an application."""

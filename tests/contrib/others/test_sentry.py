@@ -24,7 +24,7 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 
 SECRET = "hunter2"
-IS_VERSION_2 = sentry_sdk.VERSION.startswith("2.")  # Under `make test-oldest-sentry`.
+IS_VERSION_2 = sentry_sdk.VERSION.startswith("2.")  # Under `.ci/run oldest-sentry`.
 NO_VARIABLES = (
     {"include_local_variables": False}
     if IS_VERSION_2

@@ -39,6 +39,8 @@ from dura.contrib.pydantic_ai.errors import AgentError, _load
 from dura.testing import Sandbox
 from support.processes.sandboxes import sandbox_on
 
+pytestmark = pytest.mark.sqlite
+
 
 class Script(FunctionModel):
     """Gives these replies in turn, and then the last one again: text, a list of tools to call, or an exception."""

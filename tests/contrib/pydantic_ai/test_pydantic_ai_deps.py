@@ -25,6 +25,8 @@ from dura.contrib.pydantic_ai import Durability
 from dura.testing import Sandbox
 from support.processes.sandboxes import sandbox_on
 
+pytestmark = pytest.mark.sqlite
+
 
 class Size(Enum):
     LARGE = "l"

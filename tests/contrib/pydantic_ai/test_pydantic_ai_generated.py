@@ -26,7 +26,7 @@ from dura.testing import Sandbox
 from support.processes.sandboxes import sandbox_on
 from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.sqlite]
 
 SEEDS: Final = CHOSEN_SEEDS or usual_or_new(range(30))
 

@@ -19,6 +19,8 @@ from dura.testing import Sandbox
 from support.processes.sandboxes import sandbox_on
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.sqlite
+
 CUT, LIMITED = "cut", "limited"
 CALL = {"tool_calls": [{"index": 0, "id": "c1", "function": {"name": "look", "arguments": "{}"}}]}
 

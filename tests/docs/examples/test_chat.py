@@ -3,9 +3,13 @@
 import signal
 from uuid import uuid4
 
+import pytest
+
 from docs.examples.chat_clients import Page, serving
 from docs.support.pages import ROOT
 from support.processes.waiting import wait_until
+
+pytestmark = pytest.mark.sqlite
 
 
 def test_readers_end_with_their_connections_and_do_not_keep_the_server_from_stopping(ready_file, tmp_path):

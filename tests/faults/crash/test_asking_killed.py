@@ -10,13 +10,17 @@ from support.scenarios.kinds import both_kinds
 from support.stores.counts import Count
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.crash, pytest.mark.posix(reason="it forks its workers")]
+pytestmark = [
+    pytest.mark.crash,
+    pytest.mark.slow,
+    pytest.mark.release,
+    pytest.mark.posix(reason="it forks its workers"),
+]
 
 SHIPPED = ["charge", "answer", "ship", "ship", "completed"]
 REFUNDED = ["charge", "answer", "refund", "failed"]
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.session
 @both_kinds
 @pytest.mark.parametrize("phase", ["again", "question", "fail"])

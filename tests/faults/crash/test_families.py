@@ -9,7 +9,7 @@ from dura import DurableEngine
 from support.processes import forked
 from support.stores.stores import Address, rows
 
-pytestmark = [pytest.mark.core, pytest.mark.search, pytest.mark.crash]
+pytestmark = [pytest.mark.core, pytest.mark.search, pytest.mark.crash, pytest.mark.server]
 
 PROGRAM = """
 import itertools, os, signal, sys

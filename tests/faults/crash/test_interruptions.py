@@ -22,7 +22,7 @@ from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 from support.stores.stores import Address, plain
 
-pytestmark = [pytest.mark.search, pytest.mark.crash]
+pytestmark = [pytest.mark.search, pytest.mark.crash, pytest.mark.server]
 
 RELEASE_1_3_0: Final = Path(__file__).parents[2] / "fixtures" / "store-1.3.0.db"
 

@@ -16,6 +16,8 @@ from support.runner.searching import SOAK, SOAK_SEED
 pytestmark = [
     pytest.mark.crash,
     pytest.mark.search,
+    pytest.mark.slow,
+    pytest.mark.release,
     pytest.mark.skipif(sys.platform != "linux", reason="the recorder needs Linux"),
 ]
 

@@ -14,7 +14,7 @@ from faults.fuzz.values import JSON, TEXTS, WILD
 from support.scenarios import conversations, stalled
 from support.stores.stores import Address, dump
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.server]
 
 NAMES = st.sampled_from(["default", "a/b", "%"])
 

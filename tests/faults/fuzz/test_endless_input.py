@@ -11,7 +11,7 @@ import pytest
 from dura.cli import json_input, main
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.server]
 
 DURA = [sys.executable, "-m", "dura"]
 

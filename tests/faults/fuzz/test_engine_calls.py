@@ -15,7 +15,7 @@ from faults.fuzz.scene import SETTINGS, THOROUGH, fill
 from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow, pytest.mark.release]
 
 
 @pytest.fixture(scope="module")

@@ -27,7 +27,7 @@ from faults.fuzz.programs import Ended, command_lines, judge
 from faults.fuzz.scene import SETTINGS, THOROUGH
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow, pytest.mark.release]
 
 LOOKING: Final = {command.name for command in COMMANDS.values() if command.group is Group.SHOW}
 

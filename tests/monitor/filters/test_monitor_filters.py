@@ -25,6 +25,8 @@ from monitor.lists.monitored import park
 from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 
+pytestmark = pytest.mark.server
+
 FIXTURE = Path(__file__).parents[2] / "fixtures" / "store-1.3.0.db"
 
 

@@ -24,6 +24,8 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def monitor(path: Address, clock: ManualClock, engine: DurableEngine) -> Iterator[Monitor]:

@@ -25,7 +25,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 monitor = monitored.monitor
 

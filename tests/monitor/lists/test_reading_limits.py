@@ -11,6 +11,8 @@ from dura.store.statistics.time_series import Durations, Period, replace_periods
 from monitor.lists import sites
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.server
+
 site = sites.site
 
 MANY = 8

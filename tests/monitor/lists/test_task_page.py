@@ -20,6 +20,8 @@ from monitor.lists import sites
 from support.processes.waiting import wait_until
 from support.scenarios.stalled import throw
 
+pytestmark = pytest.mark.server
+
 site = sites.site
 
 

@@ -166,7 +166,6 @@ def _claims(attempt: AttemptRow, held: list[tuple[datetime, datetime]], now: dat
     return sum(attempt.started_at <= start <= (attempt.ended_at or now) for start, _ in held)
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("first", EVENTS)
 def test_times_are_true_after_whatever_happened(
     path: Address, engine: DurableEngine, clock: ManualClock, first: str

@@ -19,6 +19,8 @@ from support.stores.claims import started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.server
+
 
 def test_an_empty_store_has_a_zero_for_every_problem(engine: DurableEngine, path: Address) -> None:
     found = scrape(StoreCollector(path))

@@ -14,7 +14,7 @@ from dura.base.text.display import printable
 from support.scenarios.odd_values import odd_text
 from support.stores.claims import started
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 SECRET = "hunter2"
 

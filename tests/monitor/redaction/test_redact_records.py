@@ -20,7 +20,7 @@ from support.stores.claims import claim
 from support.stores.secret_store import SECRET, fill
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def look(path: Address, task_id: str, redaction: Redaction | None) -> list[Snapshot]:

@@ -13,6 +13,8 @@ from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.server
+
 
 def work(engine: DurableEngine, clock: ManualClock, *, wait: float, run: float, fails: bool = False) -> None:
     engine.spawn_task(name="job", params=None)

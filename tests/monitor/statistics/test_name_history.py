@@ -17,6 +17,8 @@ from support.stores.clocks import ManualClock
 from support.stores.series import HOUR, bad_deploys, living_pool, period, record
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.server
+
 
 def read(path: Address, clock: ManualClock, **query: Any) -> History:
     with Monitor(path, clock=clock) as monitor:

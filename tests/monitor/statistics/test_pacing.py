@@ -22,6 +22,8 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 site = sites.site
 
 

@@ -1,4 +1,4 @@
-"""With this folder in PYTHONPATH, a Python on Linux and the programs that it starts simulate a Mac. See `make test-macos`.
+"""With this folder in PYTHONPATH, a Python on Linux and the programs that it starts simulate a Mac. See `.ci/run macos`.
 
 - dura and its tests see the platform `darwin`, so pools hold lock files. Other libraries still see Linux.
 - Nothing in /proc can be opened or listed, and a process may have 256 files open.

@@ -1,6 +1,6 @@
 """Runs tests against dura's wheel, in Windows' own Python under Wine. The arguments are those of pytest.
 
-PYTHONPATH=tests .venv/bin/python -m platforms.windows.run @tests/platforms/windows/quick.txt
+PYTHONPATH=tests .venv/bin/python -m platforms.windows.run -m windows
 """
 
 import sys
@@ -9,15 +9,14 @@ from pathlib import Path
 from platforms.windows.server import postgres_server
 from platforms.windows.wine import ROOT, Wine
 
-QUICK = "@tests/platforms/windows/quick.txt"
 BEYOND_THE_CORE = ["sqlalchemy", "watchfiles", "prometheus-client"]
 
 
 def main(arguments):
-    if QUICK in arguments:
-        # `make.py test` runs this list on Windows with the group `core`, and skips the tests that need more.
+    if "windows" in arguments:
+        # `make.py test` runs the tests with this mark on Windows with the group `core`, and skips the tests that need more.
         wine = Wine(Path(sys.prefix) / "windows")
-        variables = {"DURA_TEST_GROUPS": "optional"}
+        variables = {"DURA_TEST_NEEDS": ""}
     else:
         wine = Wine(Path(sys.prefix) / "windows-all", BEYOND_THE_CORE)
         variables = {}

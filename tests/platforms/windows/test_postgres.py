@@ -22,10 +22,13 @@ from support.postgres.server import RunningServer
 from support.processes.waiting import wait_until
 from support.stores.stores import own_connection, rows
 
-pytestmark = pytest.mark.skipif(
-    not os.environ.get("DURA_TEST_SERVER"),
-    reason="DURA_TEST_SERVER names no server; `make test-windows` starts one",
-)
+pytestmark = [
+    pytest.mark.windows,
+    pytest.mark.skipif(
+        not os.environ.get("DURA_TEST_SERVER"),
+        reason="DURA_TEST_SERVER names no server; `.ci/run windows` starts one",
+    ),
+]
 
 TEXT = "Grüße, 世界 🍵"
 """No legacy code page has all of it."""

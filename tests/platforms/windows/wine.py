@@ -24,7 +24,7 @@ ADDR_NO_RANDOMIZE = 0x40000
 
 # pip reads the markers of dependencies as on Linux, so it has to be told of those that only Windows has.
 ONLY_ON_WINDOWS = ["colorama"]
-# No test of `quick.txt` needs this large package of the group `core`.
+# No test with the mark `windows` needs this large package of the group `core`.
 LEFT_OUT = ["numpy"]
 ADVICE = {
     "wine": "apt install --no-install-recommends wine wine64, on Debian and Ubuntu",

@@ -1,4 +1,4 @@
-"""`make test-builds`: installs dura's wheel on conda-forge's Python, and runs tests there."""
+"""`.ci/run builds`: installs dura's wheel on conda-forge's Python, and runs tests there."""
 
 import shutil
 import subprocess

@@ -1,4 +1,4 @@
-"""`make test-windows` says what to install."""
+"""`.ci/run windows` says what to install."""
 
 import pytest
 

@@ -8,7 +8,11 @@ import sys
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from support.stores.stores import Address
+
+pytestmark = pytest.mark.server
 
 CEILINGS: Final = Path(__file__).with_name("ceilings.json")
 

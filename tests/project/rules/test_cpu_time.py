@@ -1,4 +1,4 @@
-"""The table of CPU time with which each suite of `make check` ends."""
+"""The table of CPU time with which each part of `.ci/run` ends."""
 
 import os
 import re

@@ -8,6 +8,8 @@ import pytest
 
 from dura import DurableEngine
 
+pytestmark = pytest.mark.server
+
 CLIENT = """
 import asyncio
 import pytest

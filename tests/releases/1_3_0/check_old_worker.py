@@ -1,6 +1,6 @@
 """A real program of the 1.3.0 release is refused by a new or an upgraded store, and changes nothing.
 
-Run by `make test-compat`, which unpacks the release and names its folder in DURA_RELEASE.
+Run by `.ci/run compat`, which unpacks the release and names its folder in DURA_RELEASE.
 """
 
 import os

@@ -13,7 +13,7 @@ import pytest
 from releases.manual.manuals import manuals
 from support.processes.waiting import wait_until
 
-pytestmark = pytest.mark.posix(reason="gunicorn forks")
+pytestmark = [pytest.mark.slow, pytest.mark.release, pytest.mark.posix(reason="gunicorn forks")]
 
 PAGE = "docs/howto/deploy.md"
 manual = manuals(PAGE)

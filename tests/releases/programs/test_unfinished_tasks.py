@@ -27,6 +27,11 @@ from support.stores.stores import Address, dump, rows
 
 pytestmark = pytest.mark.usefixtures("shared_sessions")
 
+ON_SERVERS = (RELEASES[0], "2.13.0", "3.0.0", "4.0.0")
+"""The stores that CI finishes on PostgreSQL. It finishes the others there before a release."""
+
+STORES = [pytest.param(each, marks=[pytest.mark.server] if each in ON_SERVERS else []) for each in RELEASES]
+
 SINCE_2_1 = RELEASES[RELEASES.index("2.1.0") :]
 SINCE_2_2 = RELEASES[RELEASES.index("2.2.0") :]
 
@@ -172,9 +177,7 @@ def of(
         yield of
 
 
-@pytest.fixture(
-    params=[*(pytest.param(each, marks=pytest.mark.sqlite) for each in EARLY_RELEASES), *RELEASES]
-)
+@pytest.fixture(params=[*(pytest.param(each, marks=pytest.mark.sqlite) for each in EARLY_RELEASES), *STORES])
 def finished(request: pytest.FixtureRequest, of: Callable[[str], Finished]) -> Finished:
     return of(request.param)
 
@@ -217,7 +220,7 @@ def test_keys_events_and_state_are_kept(finished: Finished) -> None:
     assert engine.get_state(namespace="shop", key="stock") == VALUE
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", STORES)
 def test_tasks_end_as_if_there_had_been_no_upgrade(of: Callable[[str], Finished], release: str) -> None:
     finished, found, expected = of(release), {}, {}
     for name in CASES.keys() & finished.recorded.ids.keys():
@@ -232,14 +235,14 @@ def test_tasks_end_as_if_there_had_been_no_upgrade(of: Callable[[str], Finished]
     assert found == expected != {}
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", STORES)
 def test_tasks_keep_their_due_times(of: Callable[[str], Finished], release: str) -> None:
     states = of(release).early_states
     for name in DUE_LATER & states.keys():
         assert states[name] == states[f"async_{name}"] == "sleeping", name
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", STORES)
 def test_schedules_go_on_and_their_tasks_know_their_times(
     of: Callable[[str], Finished], release: str
 ) -> None:
@@ -254,6 +257,7 @@ def test_schedules_go_on_and_their_tasks_know_their_times(
         assert finished.world.ledger["stocktaking"] == expected
 
 
+@pytest.mark.server
 @since("2.2.0")
 def test_a_stored_schedule_skips_while_the_task_of_the_release_has_not_ended(
     path: Address, server: LocalServer | None, release: str
@@ -268,6 +272,7 @@ def test_a_stored_schedule_skips_while_the_task_of_the_release_has_not_ended(
     assert rows(path, "SELECT count(*) FROM tasks WHERE task_name = 'stocktaking'") == [(1,)]
 
 
+@pytest.mark.server
 @since("2.2.0")
 def test_a_stored_retention_holds_before_any_pool_has_started(
     path: Address, server: LocalServer | None, release: str
@@ -285,6 +290,7 @@ def test_a_stored_retention_holds_before_any_pool_has_started(
             assert [name for (name,) in kept] == expected
 
 
+@pytest.mark.server
 @since("2.4.0")
 def test_a_stored_expectation_holds_before_any_pool_has_started(
     path: Address, server: LocalServer | None, release: str
@@ -300,6 +306,7 @@ def test_a_stored_expectation_holds_before_any_pool_has_started(
         assert late == {world.ids[case] for case in cases}
 
 
+@pytest.mark.server
 @since(RELEASES[0])
 def test_a_stored_notice_rule_holds_before_any_pool_has_started(
     path: Address, server: LocalServer | None, release: str
@@ -314,6 +321,7 @@ def test_a_stored_notice_rule_holds_before_any_pool_has_started(
     assert told == ([("tell",)] if release in SINCE_2_1 else [])
 
 
+@pytest.mark.server
 @since("2.6.0")
 def test_a_requeue_takes_a_key_back_only_when_its_new_task_has_ended(
     path: Address, server: LocalServer | None, release: str
@@ -331,6 +339,7 @@ def test_a_requeue_takes_a_key_back_only_when_its_new_task_has_ended(
         assert task.handle(key=name).task_id == revived != new
 
 
+@pytest.mark.server
 @since("2.7.0")
 def test_the_work_that_a_release_has_left_is_reported(path, server, release):
     restore(store_of(release, server), path)
@@ -344,6 +353,7 @@ def test_the_work_that_a_release_has_left_is_reported(path, server, release):
     assert names == {name for name in world.ids if name.endswith("_with_work_left")}
 
 
+@pytest.mark.server
 def test_a_queue_keeps_its_pause_and_its_limit(path, server):
     restore(store_of("2.13.0", server), path)
     with closing(DurableEngine(path, clock=World.load(store_of("2.13.0", server)).now)) as engine:
@@ -355,6 +365,7 @@ def test_a_queue_keeps_its_pause_and_its_limit(path, server):
         assert claim(engine, queue="paused").task_id != first.task_id
 
 
+@pytest.mark.server
 def test_any_cleanup_finishes_the_removal_that_the_release_has_begun(path, server):
     restore(store_of("2.13.0", server), path)
     [(parent, child)] = rows(

@@ -9,7 +9,7 @@ from releases.stores.stored_schemas import schema_after_opening
 from support.postgres.server import LocalServer
 from support.stores.stores import Address, plain
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 EARLIEST_FILE = (
     "DROP INDEX tasks_children",

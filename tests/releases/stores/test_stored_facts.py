@@ -13,6 +13,8 @@ from releases.stores.stored_schemas import store_of
 from releases.stores.world import FIXTURES
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 
 def in_state(namespace: str, condition: str = "TRUE") -> str:
     return f"state WHERE namespace = 'dura.{namespace}' AND {condition}"

@@ -15,6 +15,8 @@ from support.processes import forked
 from support.processes.waiting import KILLED, wait_until
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.server
+
 PROGRAM = Path(__file__).with_name("reminders.py")
 
 

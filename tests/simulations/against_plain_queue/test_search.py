@@ -13,7 +13,7 @@ from support.processes.sandboxes import sandbox_on
 from support.runner.searching import SOAK, usual_or_new
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.server, pytest.mark.slow, pytest.mark.release]
 
 SEEDS: Final = (1,)
 

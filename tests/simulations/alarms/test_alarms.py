@@ -13,7 +13,7 @@ import pytest
 from simulations.alarms.cases import Score, cases_of
 from support.runner.searching import SOAK
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow, pytest.mark.release]
 
 FIRST_SEED = 1000
 CASES = int(os.environ.get("DURA_TEST_EXAMPLES", "40"))

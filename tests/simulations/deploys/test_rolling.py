@@ -21,6 +21,8 @@ from support.stores.clocks import ManualClock
 from support.stores.pools import hurry
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.server
+
 
 class Shop:
     """Pools of several releases on one store, and one order."""

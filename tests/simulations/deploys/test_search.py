@@ -24,7 +24,7 @@ from support.stores.counts import Count
 from support.stores.pools import hurry
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow, pytest.mark.release]
 
 QUICK_SEEDS: Final = (
     *range(90),

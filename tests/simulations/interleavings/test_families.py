@@ -11,7 +11,7 @@ from simulations.interleavings.stage import Stage, exceptions
 from simulations.reference_model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.core, pytest.mark.search]
+pytestmark = [pytest.mark.core, pytest.mark.search, pytest.mark.server]
 
 
 @pytest.fixture

@@ -33,7 +33,7 @@ from support.runner.searching import SOAK
 from support.stores import claims
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.server]
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

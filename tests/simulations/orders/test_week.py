@@ -18,7 +18,7 @@ from support.processes.sandboxes import sandbox_on
 from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.scenarios.kinds import both_kinds
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow, pytest.mark.release]
 
 SEEDS: Final = range(3)
 HARSH_SEEDS: Final = range(5, 6)

@@ -8,7 +8,12 @@ from simulations.pool_modes.catalog import WAYS
 from simulations.pool_modes.running import differences_in
 from support.runner.needs import require_group
 
-pytestmark = [pytest.mark.crash, pytest.mark.posix(reason="stops and kills workers with signals")]
+pytestmark = [
+    pytest.mark.crash,
+    pytest.mark.slow,
+    pytest.mark.release,
+    pytest.mark.posix(reason="stops and kills workers with signals"),
+]
 
 
 @pytest.mark.parametrize(

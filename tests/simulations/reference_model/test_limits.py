@@ -11,7 +11,7 @@ from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 from support.stores.stores import rounds
 
-pytestmark = [pytest.mark.core, pytest.mark.search]
+pytestmark = [pytest.mark.core, pytest.mark.search, pytest.mark.server]
 
 CALLS = 200
 

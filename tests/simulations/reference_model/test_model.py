@@ -19,7 +19,7 @@ from support.runner.searching import SOAK
 from support.stores.counts import Count
 from support.stores.stores import Address, NewStore, rounds
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.server, pytest.mark.slow, pytest.mark.release]
 
 _ENGINE: Final = "hypothesis.internal.conjecture.engine"
 _ANY: Final = settings(

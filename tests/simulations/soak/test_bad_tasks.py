@@ -35,6 +35,7 @@ from support.stores.stores import Address, rows
 pytestmark = [
     pytest.mark.search,
     pytest.mark.crash,
+    pytest.mark.server,
     pytest.mark.skipif(not SOAK, reason="takes two minutes: make soak"),
 ]
 

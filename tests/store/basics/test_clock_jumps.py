@@ -9,7 +9,7 @@ from dura import ClaimedTask, DurableEngine, process_task
 from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 HOUR = 3600.0
 YEAR = 365 * 24 * HOUR

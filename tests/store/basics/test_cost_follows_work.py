@@ -11,6 +11,8 @@ from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows, trace
 
+pytestmark = pytest.mark.server
+
 
 @pytest.mark.parametrize("only_running", [False, True])
 def test_pausing_and_resuming_take_no_statement_for_keys_of_other_queues(

@@ -9,7 +9,7 @@ from dura import ActionRefused, DurableEngine, InvalidValue, TaskNotFound
 from support.stores.claims import started
 from support.stores.stores import Address, dump
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 CALLS: dict[str, Callable[[DurableEngine, Any], object]] = {
     "complete_run": lambda e, x: e.complete_run(run_id=x),

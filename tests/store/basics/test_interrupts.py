@@ -200,7 +200,6 @@ def close_and_spawn(engine: DurableEngine, number: int) -> object:
     return spawn(engine, number)
 
 
-@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize("call", [spawn, spawn_many, spawn_in_an_update, close_and_spawn])
 def test_an_interrupted_write_is_done_once_or_not_at_all(
@@ -231,7 +230,6 @@ def judge(others: Others, path: Address, returned: set[int]) -> None:
     assert others.worked == spawned
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("error", ERRORS)
 def test_a_run_whose_claim_is_interrupted_is_given_back(
     engine: DurableEngine, others: Others, path: Address, error: type[BaseException]
@@ -269,7 +267,6 @@ def run_steps(engine: DurableEngine, number: int) -> object:
     return found
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize("call", [read, run_steps])
 def test_what_a_signals_handler_raises_reaches_the_caller_as_it_is(

@@ -13,7 +13,7 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import rows
 
-pytestmark = [pytest.mark.core, pytest.mark.session]
+pytestmark = [pytest.mark.core, pytest.mark.session, pytest.mark.server]
 
 WATCHED = ("tasks", "runs", "checkpoints", "events", "state", "dura_audit")
 

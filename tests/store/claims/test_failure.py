@@ -11,7 +11,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, plain, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def fail(engine: DurableEngine, task: ClaimedTask, **options: Any) -> None:

@@ -21,7 +21,7 @@ from support.stores.claims import claim, holding, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.windows]
 
 Call = Callable[[DurableEngine, ClaimedTask, dict[str, Any]], object]
 

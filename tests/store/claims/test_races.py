@@ -15,6 +15,8 @@ from store.claims.claimers import drain, spawn_once
 from support.processes.threads import together
 from support.stores.stores import Address, rounds, rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture(params=[64, 1], ids=["in batches", "each alone"])
 def batches(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, plain, refusing, rows, trace
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 NEXT = ClaimRequest(worker_id="w1", lease_seconds=60, queues=None, max_priority=None)
 

@@ -17,7 +17,7 @@ from support.stores.claims import claim, holding, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain, rows, trace
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 @pytest.fixture

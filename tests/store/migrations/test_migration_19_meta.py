@@ -16,7 +16,7 @@ from releases.stores.dumps import restore
 from store.migrations.old_rows import EARLIER, insert, upgraded
 from support.stores.stores import Address, rows
 
-pytestmark = pytest.mark.usefixtures("shared_sessions")
+pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
 
 _TASKS = "SELECT queue, task_name, state, count(*) FROM tasks GROUP BY 1, 2, 3"
 

@@ -9,7 +9,7 @@ from dura import DurableEngine
 from releases.stores.dumps import restore
 from support.stores.stores import Address, plain, rows
 
-pytestmark = pytest.mark.usefixtures("shared_sessions")
+pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
 
 NOW = "2026-03-01T00:00:00.000000+00:00"
 

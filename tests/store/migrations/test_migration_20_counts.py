@@ -8,7 +8,7 @@ from releases.stores.dumps import restore
 from store.migrations.old_rows import EARLIER, add_task, insert, upgraded
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.usefixtures("shared_sessions")
+pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
 
 
 def test_a_replaced_task_leaves_the_counters_of_failures(path):

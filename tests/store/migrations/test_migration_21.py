@@ -11,7 +11,7 @@ from releases.stores.dumps import restore
 from store.migrations.old_rows import EARLIER, LATER, insert, upgraded
 from support.stores.stores import plain, rows
 
-pytestmark = pytest.mark.usefixtures("shared_sessions")
+pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
 
 
 @pytest.fixture

@@ -6,8 +6,12 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from dura.db.tables.schema_version import VERSION
 from support.stores.stores import rows
+
+pytestmark = pytest.mark.server
 
 DOCS = Path(__file__).parents[3] / "docs"
 

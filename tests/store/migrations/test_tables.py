@@ -11,7 +11,7 @@ from dura.db.sqlite.schema import versions
 from dura.db.tables import catalog
 from dura.db.tables.schema_version import VERSION
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 DESCRIBED = tomllib.loads((versions.script_folder() / "migrations/descriptions.toml").read_text("utf-8"))
 

@@ -11,7 +11,7 @@ from support.stores.audit import audit_entries
 from support.stores.claims import started
 from support.stores.stores import Address, refusing, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def entries(engine: DurableEngine) -> list[dict[str, Any]]:

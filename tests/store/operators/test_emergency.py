@@ -9,7 +9,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import commits
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def test_a_paused_queue_hands_out_nothing_and_others_go_on(engine: DurableEngine) -> None:

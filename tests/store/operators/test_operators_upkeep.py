@@ -15,7 +15,7 @@ from support.stores.claims import started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 WHO: dict[str, Any] = {"actor": "ann@web1", "reason": "stuck"}
 

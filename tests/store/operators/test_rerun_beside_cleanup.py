@@ -9,6 +9,8 @@ import pytest
 from dura import ActionRefused, Context, Dura, TaskNotFound
 from support.processes.sandboxes import sandbox_on
 
+pytestmark = pytest.mark.server
+
 WHOLE_RESULT = ["charge", "parcel", "early", "late", "render"]
 
 SPAWNS_IN_STEPS = ["in a step", "in a transaction"]

@@ -12,6 +12,8 @@ from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.server
+
 
 class Play:
     """Backups, restores, claims and endings of one task's runs, in an order that chance chooses."""

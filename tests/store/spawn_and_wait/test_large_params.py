@@ -6,6 +6,8 @@ from dura.store.claims import settle_and_claim
 from support.stores.claims import claim
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 LARGE = {"text": "ä" * 1_000_001}
 
 

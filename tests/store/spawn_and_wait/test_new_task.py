@@ -12,7 +12,7 @@ from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.spawning.new_task import NewTask, Rules
 from support.stores.stores import Address, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 COLUMNS: Final = ("task_id", "last_attempt_run", *REPLACEMENT_INHERITS)
 

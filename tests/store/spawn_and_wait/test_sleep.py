@@ -7,7 +7,7 @@ from support.stores.claims import claim, holding, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def slept(engine: DurableEngine, task: ClaimedTask, seconds: float = 60, step: str = "nap") -> bool:

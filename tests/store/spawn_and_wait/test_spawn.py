@@ -12,7 +12,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def test_a_spawned_task_is_pending_with_one_pending_run(engine: DurableEngine, path: Address) -> None:

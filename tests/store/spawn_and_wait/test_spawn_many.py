@@ -9,7 +9,7 @@ from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 @pytest.mark.parametrize("number", [1, 16, 17, 63, 64, 65, 80, 129, 1000])

@@ -11,7 +11,7 @@ from support.stores.claims import claim, holding, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def test_a_value_comes_back_as_json_has_it(engine: DurableEngine) -> None:

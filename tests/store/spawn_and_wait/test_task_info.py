@@ -13,7 +13,7 @@ from dura.records import FullTaskInfo
 from dura.store.queries.task_info import MAX_RUNS, full_info
 from dura.workers.run_handler import process_task
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 class Order:

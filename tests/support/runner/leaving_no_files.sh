@@ -1,10 +1,10 @@
 #!/bin/sh
-# Runs a command, and fails if it has left a new file in the current folder. Caches do not count.
+# Runs a command, and fails if it has left a new file in the current folder. Caches and `build` do not count.
 #
 # Git would not show such a file, since .gitignore hides stores.
 set -eu
 files() {
-    find . \( -name .git -o -name .venv -o -name __pycache__ -o -name '.*_cache' -o -name .hypothesis \) -prune -o -print | sort
+    find . \( -name .git -o -name .venv -o -path ./build -o -name __pycache__ -o -name '.*_cache' -o -name .hypothesis \) -prune -o -print | sort
 }
 before=$(mktemp)
 trap 'rm -f "$before"' EXIT

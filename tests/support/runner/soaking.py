@@ -22,7 +22,7 @@ _GENERATORS: Final = {
     "workflows/test_bodies.py": "test_a_cancelled_function_runs_again_only_to_look_for_undo_steps",
 }
 _POWER_CUTS: Final = "tests/faults/crash/test_power_cuts.py"
-_OTHERS: Final = f"--suite=searches --ignore={_POWER_CUTS} --ignore=tests/simulations/soak " + " ".join(
+_OTHERS: Final = f"-m search --ignore={_POWER_CUTS} --ignore=tests/simulations/soak " + " ".join(
     f"--ignore=tests/simulations/{file}" for file in _GENERATORS
 )
 _RACES: Final = " ".join(

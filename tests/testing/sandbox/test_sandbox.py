@@ -15,6 +15,8 @@ from support.scenarios import own_transactions
 from support.scenarios.own_transactions import Atomic
 from support.stores.stores import Address, own_connection, rows
 
+pytestmark = pytest.mark.server
+
 atomic = own_transactions.atomic
 
 

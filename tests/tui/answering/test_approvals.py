@@ -28,8 +28,6 @@ from tui.support.harness import (
     until,
 )
 
-pytestmark = pytest.mark.server_screen
-
 
 def editor(pilot: Screen) -> TextArea:
     return monitor(pilot).screen.query_one("#payload", TextArea)

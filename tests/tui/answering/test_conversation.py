@@ -2,6 +2,7 @@
 
 import io
 
+import pytest
 from rich.console import Console
 
 from dura.monitor import Monitor
@@ -9,6 +10,8 @@ from dura.redaction.rules import BUILT_IN
 from dura_tui.follow_task import TIMED_OUT, watch
 from support.scenarios.chats import Chat, chatted, publish, publisher
 from tui.support.harness import go_to, running, says, text, tick, until
+
+pytestmark = pytest.mark.sqlite
 
 
 async def test_a_message_is_sent_with_one_key_and_its_answer_appears(engine, path, clock) -> None:

@@ -12,6 +12,8 @@ from support.stores.stores import Address
 from tui.support.button import LIT
 from tui.support.harness import monitor, running, says, text
 
+pytestmark = pytest.mark.sqlite
+
 
 def wait(engine: DurableEngine, event: str, seconds: float) -> str:
     engine.spawn_task(name="charge_order", params=None)

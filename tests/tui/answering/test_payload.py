@@ -33,6 +33,8 @@ from tui.snapshots.scenes import wait
 from tui.support.button import LIT
 from tui.support.harness import Screen, go_to, monitor, running, says, text, until
 
+pytestmark = pytest.mark.sqlite
+
 TEXTS = st.one_of(
     st.text(max_size=8), st.sampled_from(["<text>", "<value>", '"<text>', "\0<text>", "\\", MARK])
 )

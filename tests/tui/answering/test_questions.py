@@ -23,6 +23,8 @@ from support.stores.stores import Address, rows
 from tui.support.button import LIT
 from tui.support.harness import Screen, go_to, gone, monitor, running, says, table, text, until
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.fixture
 def sandbox(server: LocalServer | None, clock: ManualClock) -> Iterator[Sandbox]:

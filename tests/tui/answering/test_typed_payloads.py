@@ -14,6 +14,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import rows
 from tui.support.harness import Screen, go_to, gone, in_dialog, running, says, table, until
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.fixture
 def sandbox(server: LocalServer | None, clock: ManualClock) -> Iterator[Sandbox]:

@@ -22,6 +22,8 @@ from support.stores.stores import Address
 from tui.support.far_end import Terminal
 from tui.support.harness import fill, monitor, running
 
+pytestmark = pytest.mark.sqlite
+
 PROGRAM = """
 import json, sys
 from collections import Counter

@@ -20,6 +20,8 @@ from support.stores.stores import Address
 from tui.support.far_end import Terminal
 from tui.support.without_textual import NO_TEXTUAL
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.fixture
 def live(ready_file: Address) -> Iterator[DurableEngine]:

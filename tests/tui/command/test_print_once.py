@@ -20,8 +20,6 @@ from support.stores.stores import Address
 from tui.support.harness import EVENT, Shop, fill
 from tui.support.without_textual import NO_TEXTUAL, run
 
-pytestmark = pytest.mark.server_screen
-
 
 @pytest.fixture
 def shop(ready_store: Address, clock: ManualClock) -> Shop:
@@ -71,7 +69,6 @@ def test_json_has_the_fields_of_the_dura_command(path: Address, shop: Shop) -> N
     assert (document["next_page"], document["truncated"], document["as_text"]) == (None, [], [])
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("view", "line", "words", "without"),
     [

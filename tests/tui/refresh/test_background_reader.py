@@ -14,6 +14,8 @@ from dura_tui.background_reader import Feed, NothingChanged, ReadFailed, Snapsho
 from support.processes.waiting import wait_until
 from tui.support.harness import running, says
 
+pytestmark = pytest.mark.sqlite
+
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 EMPTY = Snapshot(
     taken_at=NOW,

@@ -2,6 +2,7 @@
 
 from threading import Event
 
+import pytest
 from rich.style import Style
 
 from dura import DurableEngine
@@ -11,6 +12,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, fill, monitor, running, says, text, tick, until
 from tui.support.settling import LONGEST
+
+pytestmark = pytest.mark.sqlite
 
 
 def is_dim(pilot: Screen, word: str) -> bool:

@@ -21,6 +21,8 @@ from support.stores.stores import Address, plain, rows
 from tui.support.far_end import Terminal
 from tui.support.harness import Screen, fill, go_to, monitor, running, says, table, text, until
 
+pytestmark = pytest.mark.sqlite
+
 STORES = 1
 """The line of the screen that names the stores."""
 

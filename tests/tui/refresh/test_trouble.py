@@ -15,7 +15,8 @@ from support.stores.clocks import ManualClock
 from tui.snapshots import scenes
 from tui.support.harness import Shop, fill, monitor, running, says, until
 
-pytestmark = pytest.mark.server_screen
+pytestmark = pytest.mark.server
+
 
 still = scenes.still
 

@@ -3,14 +3,10 @@
 import re
 from datetime import timedelta
 
-import pytest
-
 from dura.monitor import Monitor
 from dura.records import Want
 from support.stores.claims import claim
 from tui.support.harness import in_dialog, running, says, table, text, until, view
-
-pytestmark = pytest.mark.server_screen
 
 
 async def test_an_order_is_found_by_its_parameter(path, engine, clock) -> None:

@@ -15,8 +15,6 @@ from dura_tui.settings.view_registry import VIEW_FILTERS, VIEWS
 from dura_tui.widgets.filter_line import complete, known_words, total
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.server_screen
-
 WORDS = {
     "name": ["import_a", "import_b", "two words", "reimport"],
     "queue": ["default", "mail"],

@@ -39,6 +39,8 @@ from tui.support.harness import (
     view,
 )
 
+pytestmark = pytest.mark.sqlite
+
 kept = filtering.kept
 
 

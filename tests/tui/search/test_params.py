@@ -15,6 +15,8 @@ from support.stores.stores import Address
 from tui.support.filtering import names
 from tui.support.harness import monitor, running, says, until
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.mark.parametrize("view", ["tasks", "leases", "sleeping", "failures", "approvals"])
 def test_every_list_of_tasks_takes_and_completes_the_field(view: str) -> None:

@@ -26,8 +26,6 @@ from tui.support.harness import (
     view,
 )
 
-pytestmark = pytest.mark.server_screen
-
 
 @pytest.fixture
 def keys(engine: DurableEngine) -> None:

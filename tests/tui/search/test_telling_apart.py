@@ -15,6 +15,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import running, says, text, view
 
+pytestmark = pytest.mark.sqlite
+
 
 async def test_rows_show_the_parameters_that_differ_and_no_secret(
     path: Address, engine: DurableEngine, clock: ManualClock

@@ -15,6 +15,8 @@ from support.stores.stores import Address
 from tui.support.harness import Screen, gone, monitor, running, says, text, tick, until
 from tui.support.stored import look
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.mark.parametrize(
     ("said", "limit"),

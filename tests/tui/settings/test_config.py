@@ -16,6 +16,8 @@ from support.stores.stores import Address
 from tui.support.far_end import Terminal
 from tui.support.harness import fill, monitor, running, says, table, text, until, view
 
+pytestmark = pytest.mark.sqlite
+
 
 def faults(settings: str) -> list[str]:
     with pytest.raises(SettingsError) as caught:

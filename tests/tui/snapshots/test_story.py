@@ -5,7 +5,7 @@ import pytest
 from tui.snapshots.story import on_dura
 from tui.snapshots.story_viewer import watch_story
 
-pytestmark = [pytest.mark.core, pytest.mark.server_screen]
+pytestmark = pytest.mark.core
 
 
 async def test_the_monitor_is_right_while_a_task_moves(path, engine, clock, monkeypatch):

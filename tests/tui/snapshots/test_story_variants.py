@@ -5,8 +5,6 @@ import pytest
 from tui.snapshots.story import on_dura, on_engine
 from tui.snapshots.story_viewer import watch_story
 
-pytestmark = pytest.mark.server_screen
-
 
 @pytest.mark.parametrize(
     ("program", "size"),

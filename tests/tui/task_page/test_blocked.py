@@ -11,6 +11,8 @@ from support.stores.stores import rows
 from tui.support.drawn_rows import detail_of
 from tui.support.harness import go_to, open_task, running, says, unbroken
 
+pytestmark = pytest.mark.sqlite
+
 LONG = ("charge_customer_card_with_provider_v1", "take_payment_from_customer_with_provider")
 
 

@@ -1,11 +1,15 @@
 """The page of a handler that has failed in a checkpoint."""
 
+import pytest
+
 from dura import ClaimedTask, DurableEngine, process_task
 from dura.monitor.task.error import short_path
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import open_task, running, says, text
+
+pytestmark = pytest.mark.sqlite
 
 
 def send() -> None:

@@ -17,8 +17,6 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 from tui.support.harness import Screen, caught_up, go_to, rows_shown, running, says, table, until
 
-pytestmark = pytest.mark.server_screen
-
 app = Dura("families.db")
 
 

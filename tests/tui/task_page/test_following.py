@@ -27,6 +27,8 @@ from tui.support.harness import (
     view,
 )
 
+pytestmark = pytest.mark.sqlite
+
 TRACEBACK = 'Traceback (most recent call last):\n  File "/srv/shop/imports.py", line 41, in parse\n    int(row["price"])\n'
 
 

@@ -9,6 +9,8 @@ from support.stores.stores import Address
 from tui.support.button import LIT
 from tui.support.harness import go_to, in_dialog, running, says
 
+pytestmark = pytest.mark.sqlite
+
 
 def parcel_of(orders: Orders, *, is_lost: bool) -> str:
     def send() -> None:

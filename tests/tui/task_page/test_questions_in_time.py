@@ -1,10 +1,14 @@
 """The waterfall draws each question from when it was asked to when it was answered."""
 
+import pytest
+
 from dura import Context, Dura, DurableEngine, Question, process_task
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.drawn_rows import bars
+
+pytestmark = pytest.mark.sqlite
 
 
 def test_questions_that_were_asked_together_begin_together_and_end_with_their_answers(

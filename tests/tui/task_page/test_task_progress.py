@@ -2,6 +2,8 @@
 
 import threading
 
+import pytest
+
 from dura import Context, Dura, GiveUp, Step
 from dura.cli import main
 from dura.monitor.task.steps import step_key
@@ -9,6 +11,8 @@ from monitor.lists.monitored import finish_step
 from support.scenarios import stalled
 from support.stores.claims import claim
 from tui.support.harness import go_to, open_task, running, says, table, text
+
+pytestmark = pytest.mark.sqlite
 
 
 def finish(engine, task, *numbers):

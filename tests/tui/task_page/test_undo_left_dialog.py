@@ -6,6 +6,8 @@ from dura import Dura
 from support.scenarios.left_undo import order_with_undo_left
 from tui.support.harness import go_to, running, says
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.mark.parametrize("place", ["problem", "task", "failures"])
 async def test_the_dialog_names_the_undo_steps_and_acknowledges(path, engine, clock, place):

@@ -13,6 +13,8 @@ from support.stores.claims import claim
 from tui.support.drawn_rows import bars, detail_of, label
 from tui.support.harness import caught_up, monitor, running, says, table, text, view
 
+pytestmark = pytest.mark.sqlite
+
 
 def rows_of(engine, clock, task_id):
     return {label(row): row for row in waterfall(detail_of(engine, clock, task_id), clock())}

@@ -2,9 +2,13 @@
 
 from datetime import timedelta
 
+import pytest
+
 from monitor.lists import running_shop
 from tui.support.button import LIT
 from tui.support.harness import gone, running, says, text, unbroken
+
+pytestmark = pytest.mark.sqlite
 
 shop = running_shop.shop
 

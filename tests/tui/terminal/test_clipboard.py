@@ -21,6 +21,8 @@ from support.stores.stores import Address
 from tui.support.far_end import Terminal
 from tui.support.harness import fill, go_to, monitor, running, says
 
+pytestmark = pytest.mark.sqlite
+
 BARE = "\x1b]52;c;b3JkXzE=\a"
 
 

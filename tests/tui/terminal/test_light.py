@@ -17,6 +17,8 @@ from support.stores.stores import Address
 from tui.support.far_end import Terminal
 from tui.support.harness import fill, go_to, is_in_front, monitor, running, table, text, tick
 
+pytestmark = pytest.mark.sqlite
+
 LOOKS = 12
 
 PROGRAM = """

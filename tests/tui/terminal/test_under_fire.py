@@ -20,7 +20,6 @@ from tui.support.harness import PAUSES
 from tui.support.tmux import FOUND, Tmux
 
 pytestmark = [
-    pytest.mark.server_screen,
     pytest.mark.crash,
     pytest.mark.posix(reason="tmux does not run on Windows"),
     pytest.mark.skipif(FOUND is None, reason="tmux is not installed: no real terminal to drive"),

@@ -15,6 +15,8 @@ from support.processes.waiting import (
 )
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.server
+
 
 def test_a_pool_whose_stop_event_was_set_before_it_started_ends(store: DurableEngine) -> None:
     stop = threading.Event()
@@ -77,7 +79,6 @@ sys.exit(0)
 """
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     ("wait", "said"),
     [

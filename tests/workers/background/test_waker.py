@@ -12,7 +12,7 @@ from support.processes.waiting import wait_until
 from support.stores.claims import claim
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 BATCH = 3
 

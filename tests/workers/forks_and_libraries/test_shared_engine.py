@@ -11,6 +11,8 @@ import pytest
 
 from dura import Dura
 
+pytestmark = pytest.mark.server
+
 PROGRAM = """
 import json, os, signal, threading
 from contextlib import suppress

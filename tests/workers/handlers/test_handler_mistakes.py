@@ -12,7 +12,7 @@ from dura.base.log import Once
 from dura.store.steps import engine_api_steps
 from support.stores.claims import claim, started
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 @pytest.fixture

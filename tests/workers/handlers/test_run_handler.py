@@ -13,7 +13,7 @@ from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended, p
 from dura.records import TaskInfo
 from support.stores.clocks import ManualClock
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def claimed(engine: DurableEngine, **spawn: Any) -> ClaimedTask:

@@ -9,7 +9,7 @@ from dura import ClaimedTask, DurableEngine, InvalidValue, keep_alive
 from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def claimed(engine: DurableEngine) -> ClaimedTask:

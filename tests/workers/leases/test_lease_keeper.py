@@ -5,7 +5,7 @@ import pytest
 from dura.workers.leases import Leases
 from support.stores.claims import started
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def test_a_lease_never_has_less_than_half_of_its_time_left(engine, clock):

@@ -19,6 +19,8 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.server
+
 HOUR = 3600
 
 

@@ -9,6 +9,8 @@ from support.processes.waiting import wait_until
 from support.stores.idle_pools import idle_pool
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.server
+
 
 @pytest.mark.parametrize("delay", [0, 0.3], ids=["now", "soon"])
 def test_an_idle_pool_notices_an_earlier_time(store: DurableEngine, path: Address, delay: float) -> None:

@@ -24,7 +24,7 @@ from workers.handlers.program import Ledger, Program
 from workers.leases import takeover_cases
 from workers.leases.takeover_cases import DEAD, HOUR, begun, left
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 test_another_process_continues_the_run_of_a_killed_one = (
     takeover_cases.test_another_process_continues_the_run_of_a_killed_one

@@ -13,6 +13,8 @@ from dura.workers import worker
 from support.stores.claims import claim
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 ANY = ClaimRequest(worker_id="w", lease_seconds=60, queues=None, max_priority=None)
 
 

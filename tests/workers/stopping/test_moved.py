@@ -24,7 +24,6 @@ def move(engine) -> None:
     engine.database.write(lambda tx: set_mark(tx, Mark("1", "moved", "/new/place.db")))
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("processes", ["1", "2"])
 def test_the_command_exits(store, path, tmp_path, processes):
     (tmp_path / "moved_shop.py").write_text(PROGRAM.format(path=str(path)))

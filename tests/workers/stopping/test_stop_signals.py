@@ -15,6 +15,8 @@ from dura.workers.processes.stop_signals import SignalCounter
 from support.processes.waiting import wait_until
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.windows
+
 HANG = 30.0
 
 

@@ -13,6 +13,8 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 NEWER = schema_version.VERSION + 1
 
 PROGRAM = """
@@ -55,7 +57,6 @@ def start_worker(store, path, tmp_path):
     return start
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("task", ["quick", "endless"])
 @pytest.mark.parametrize("processes", [1, 2])
 def test_the_command_exits(store, path, tmp_path, start_worker, processes, task):

@@ -18,7 +18,6 @@ pytestmark = pytest.mark.crash
 forks = pytest.mark.posix(reason="Windows has no fork")
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "what",
     [

@@ -57,7 +57,6 @@ def test_many_processes_and_threads_never_claim_twice_nor_lose_an_outcome(
     sys.stdout.write(f"storm: {len(endings)} claims by {PROCESSES} processes of 3 threads, each made once\n")
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("is_new", [True, False], ids=["new file", "closed file"])
 def test_processes_that_come_and_go_lose_no_commit_and_leave_one_file(path: Address, is_new: bool) -> None:
     """Who closes last empties the log and removes it, while another opens the file."""

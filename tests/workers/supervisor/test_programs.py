@@ -65,7 +65,6 @@ def test_ctrl_c_while_the_processes_start_causes_no_traceback(start_pool: Callab
     assert "Traceback" not in program.log or sys.platform == "win32"  # It cannot hold back a signal.
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(("processes", "number"), [(1, signal.SIGTERM), (2, signal.SIGINT)])
 def test_a_second_signal_gives_the_run_back_and_exits(
     store: DurableEngine,
@@ -146,7 +145,6 @@ thread = threading.Thread(target=run_workers, args=(engine,), kwargs=dict(pool, 
 """
 
 
-@pytest.mark.sampled(every=2)
 @THREADS_OR_PROCESSES
 def test_ctrl_c_in_an_application_that_handles_signals_gives_the_run_back(
     store: DurableEngine, start: Callable[..., Program], ledger: Ledger, processes: int
@@ -172,7 +170,6 @@ def test_a_program_that_exits_around_its_pool_gives_the_run_back(
     assert store.get_task(task).state == "pending"
 
 
-@pytest.mark.sampled(every=3)
 @THREADS_OR_PROCESSES
 @pytest.mark.parametrize("settles", [False, True], ids=["in handlers", "settling"])
 def test_a_pool_ends_though_the_store_stays_locked(

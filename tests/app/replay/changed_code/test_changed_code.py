@@ -10,7 +10,7 @@ from dura.store.claim_state.held_claim import current
 from dura.testing import Sandbox
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def deploy(app: Dura, **functions: Callable[..., Any]) -> None:

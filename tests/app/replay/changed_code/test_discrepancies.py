@@ -17,6 +17,8 @@ from dura.testing import check_deploy
 from support.stores.claims import started
 from support.stores.stores import dump, rows
 
+pytestmark = pytest.mark.server
+
 
 def look(engine, task_id=None):
     with Monitor(engine.db_path, clock=engine.now, redaction=Redaction()) as monitor:

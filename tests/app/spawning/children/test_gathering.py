@@ -15,6 +15,8 @@ from dura.store.waits import waits
 from dura.testing import Sandbox
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.borrowed
+
 MINUTES = (3, 6, 1, 5, 2, 4)
 """When the children end. Each returns that number."""
 

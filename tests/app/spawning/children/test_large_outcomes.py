@@ -10,6 +10,8 @@ from dura.store.spawning import child_tasks
 from dura.values.lazy_list import LazyList
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.server
+
 ITEMS = 14
 
 

@@ -10,6 +10,8 @@ from dura.base.store_address import is_server
 from dura.testing import Sandbox
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def mail(app: Dura, done: list[object]) -> Any:

@@ -24,7 +24,7 @@ from support.processes.sandboxes import sandbox_on
 from support.runner.searching import batches
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.server]
 
 MAX_NESTED_SAVEPOINTS: Final = 3
 

@@ -11,7 +11,7 @@ from dura import Context, Dura, EventTimeout, GiveUp, InvalidValue, TaskFailed
 from dura.testing import Sandbox
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.server]
 
 
 def test_a_child_is_spawned_once_and_its_parent_is_parked_until_it_ends(

@@ -10,6 +10,8 @@ from dura import AsyncContext, Context, Dura, Step
 from dura.testing import Sandbox
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.server
+
 
 def test_info_has_the_arguments_metadata_parent_and_times(sandbox: Sandbox, app: Dura) -> None:
     @app.task(queue="mail", priority=3)

@@ -33,6 +33,8 @@ from support.processes.sqlalchemy_drivers import engine_on, in_async_session, in
 from support.processes.waiting import wait_until
 from support.stores.stores import own_connection, rows
 
+pytestmark = pytest.mark.server
+
 WORD = "50% of ü's $1 ? :a %s \\"
 INSERT = text("INSERT INTO orders VALUES ('o1')")
 

@@ -18,6 +18,8 @@ from support.scenarios import own_transactions
 from support.scenarios.own_transactions import INSERT, Atomic, counts
 from support.stores.stores import Address, own_connection, rows
 
+pytestmark = pytest.mark.server
+
 atomic = own_transactions.atomic
 shop = own_transactions.shop
 

@@ -58,7 +58,6 @@ OWN_OPTIONS = pytest.mark.parametrize(
 
 
 @pytest.mark.combining(2)
-@pytest.mark.sampled(every=3)
 @both_kinds
 @OWN_OPTIONS
 @pytest.mark.parametrize("call", ["step", "transaction", "on_failure"])
@@ -103,7 +102,6 @@ def test_a_poll_has_the_defaults_of_the_application(app, outage, kind):
 
 
 @pytest.mark.combining(2)
-@pytest.mark.sampled(every=3)
 @OWN_OPTIONS
 @pytest.mark.parametrize("spawn", ["by the task", "by name"])
 @pytest.mark.parametrize("kind", ["ordinary", "async", "without a context"])

@@ -29,7 +29,7 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.borrowed]
 
 ONCE = Step("charge", once=True)
 
@@ -495,7 +495,6 @@ def test_a_timeout_around_the_step_withdraws_its_question(sandbox, app, charge, 
 # --- the rest ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.sampled(every=2)
 def test_check_replay_asks_only_after_an_exception(sandbox, app, deploy, replies, done):
     order = deploy()
     assert sandbox.check_replay(order).result() == 1

@@ -32,7 +32,6 @@ EXPECTED = {
 """By the point of the kill and the number of calls until then."""
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.crash
 @pytest.mark.session
 @both_kinds

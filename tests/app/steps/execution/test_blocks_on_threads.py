@@ -15,6 +15,8 @@ from dura import AsyncContext, Context, TaskFailed
 from dura.base.store_address import is_server
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.server
+
 
 def is_any_thread_in(function):
     stacks = (traceback.walk_stack(frame) for frame in sys._current_frames().values())

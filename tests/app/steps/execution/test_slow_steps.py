@@ -28,6 +28,8 @@ from support.stores.clocks import ManualClock
 from support.stores.pools import hurry, seen
 from support.stores.stores import Address, refusing, rows
 
+pytestmark = pytest.mark.borrowed
+
 
 class Gate:
     """Where steps hang until the test opens it."""

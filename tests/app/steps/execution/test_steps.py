@@ -9,7 +9,7 @@ import pytest
 from dura import Context, Dura, GiveUp, InvalidValue, RetryAfter, Step, StepFailed, TaskFailed
 from dura.testing import Sandbox
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.windows]
 
 
 def test_a_step_runs_once_however_often_the_function_begins(

@@ -134,7 +134,6 @@ CHOICES = {
 }
 
 
-@pytest.mark.sampled(every=3)
 @both_kinds
 @pytest.mark.parametrize("failure", [*ACCIDENTS, *CHOICES])
 def test_only_an_accident_asks(sandbox, app, paid, done, kind, failure):
@@ -156,7 +155,6 @@ JOINS = {"gather": gather, "map": lambda ctx, task, items: ctx.map("parts", task
 
 
 @pytest.mark.combining(2)
-@pytest.mark.sampled(every=5)
 @both_kinds
 @pytest.mark.parametrize("join", JOINS)
 @pytest.mark.parametrize("depth", ["child", "grandchild"])
@@ -716,7 +714,6 @@ PASSING_ON = {
 
 
 @pytest.mark.combining(2)
-@pytest.mark.sampled(every=3)
 @both_kinds
 @pytest.mark.parametrize("call", ["step", *JOINS])
 @pytest.mark.parametrize("how", PASSING_ON)

@@ -14,7 +14,6 @@ pytestmark = pytest.mark.core
 PROGRAM = Path(__file__).with_name("order.py")
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.crash
 @pytest.mark.session
 @pytest.mark.parametrize("kind", ["sync", "async"])

@@ -98,7 +98,6 @@ def quiet(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL, "dura")  # Hundreds of tracebacks would bury a report.
 
 
-@pytest.mark.sampled(every=3)
 @both_kinds
 @pytest.mark.parametrize("bug", BUGS)
 def test_orders_that_meet_a_bug_are_shipped_after_the_fix_and_one_action(sandbox, kind, bug):
@@ -114,7 +113,6 @@ def test_orders_that_meet_a_bug_are_shipped_after_the_fix_and_one_action(sandbox
     assert (ends(orders), shop.histories()) == ({"completed": ORDERS}, {SHIPPED: ORDERS})
 
 
-@pytest.mark.sampled(every=2)
 @both_kinds
 def test_orders_with_enough_attempts_outlast_an_outage_of_an_hour_without_an_action(sandbox, kind):
     shop = Shop(sandbox, kind, attempts=7, retry=RetryStrategy(kind="fixed", base_seconds=900))
@@ -128,7 +126,6 @@ def test_orders_with_enough_attempts_outlast_an_outage_of_an_hour_without_an_act
     assert (ends(orders), shop.histories()) == ({"completed": ORDERS}, {SHIPPED: ORDERS})
 
 
-@pytest.mark.sampled(every=2)
 @both_kinds
 def test_orders_that_ask_outlast_an_outage_of_an_hour_with_one_action(sandbox, kind):
     shop = Shop(sandbox, kind, ask_before_undo=True)
@@ -162,7 +159,6 @@ def test_refused_cancelled_and_late_orders_are_refunded_once_without_a_question(
     assert (shop.answer_all("again"), shop.histories()) == (0, {REFUNDED: 3, SHIPPED: 1})
 
 
-@pytest.mark.sampled(every=3)
 @both_kinds
 @pytest.mark.parametrize("bug", BUGS)
 def test_orders_that_are_refused_cancelled_or_late_while_they_ask_are_refunded_once(sandbox, kind, bug):

@@ -12,6 +12,8 @@ from dura.app.execution.aio.driver import AsyncRun
 from support.processes.waiting import wait_until
 from support.stores.pools import hurry
 
+pytestmark = pytest.mark.borrowed
+
 
 @pytest.fixture
 def stop_order(real, clock, monkeypatch, done):

@@ -8,6 +8,8 @@ import pytest
 from dura import AsyncContext, Context, EventTimeout, GiveUp, Step, StepFailed, TaskFailed
 from support.scenarios.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.borrowed
+
 
 class _Entered:
     """The block of an ordinary context, for `async with`."""

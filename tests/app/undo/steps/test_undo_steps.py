@@ -9,7 +9,7 @@ import pytest
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed
 from dura.testing import Sandbox
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.borrowed]
 
 
 def booking(app: Dura, done: list[object], *, hotel: str) -> object:

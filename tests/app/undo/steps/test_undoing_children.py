@@ -128,7 +128,6 @@ WAITS = {
 
 @both_kinds
 @pytest.mark.parametrize("how", WAITS)
-@pytest.mark.sampled(every=5)
 def test_a_refunded_order_is_not_shipped(shop, kind, how):
     shop.order(WAITS[how], kind)
     shop.recover_late()

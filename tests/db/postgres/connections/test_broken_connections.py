@@ -30,6 +30,8 @@ from support.processes.waiting import wait_until
 from support.stores.claims import claim, started
 from support.stores.stores import plain, rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture(autouse=True)
 def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,6 +17,8 @@ from support.processes.threads import together
 from support.processes.waiting import wait_until
 from support.stores.stores import own_connection, rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def connections(monkeypatch) -> list[int]:

@@ -18,6 +18,8 @@ from dura.workers.processes.supervisor import _shared_engine, partition
 from support.postgres.hosted import POOLED, pgbouncer
 from support.postgres.server import LocalServer
 
+pytestmark = pytest.mark.server
+
 ROLE = "&options=" + quote(r"-c role=the\ owner")
 
 Admin = psycopg.Connection[Any]

@@ -17,6 +17,8 @@ from support.postgres.server import LocalServer
 from support.processes.waiting import wait_until
 from support.stores.claims import claim
 
+pytestmark = pytest.mark.server
+
 
 def test_a_pool_stops_while_the_server_hangs(
     server: LocalServer, path: str, engine: DurableEngine, monkeypatch: pytest.MonkeyPatch

@@ -12,6 +12,8 @@ from support.postgres.server import LocalServer, Standby
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 
 def lose_once(path: str, calls: list[str]) -> None:
     if calls.count("first") == 1:

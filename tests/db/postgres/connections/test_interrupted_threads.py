@@ -16,6 +16,8 @@ from dura.db.postgres.connection_pool import ConnectionPool
 from dura.db.write_queue import WriteQueue
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.server
+
 
 class TooSlowError(RuntimeError):
     pass

@@ -13,6 +13,8 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import plain, rows
 
+pytestmark = pytest.mark.server
+
 LARGE = "x" * 100_000
 
 

@@ -19,6 +19,8 @@ from support.postgres.server import LocalServer
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def clock() -> None:

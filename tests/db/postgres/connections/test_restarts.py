@@ -22,7 +22,7 @@ from support.processes.waiting import wait_until
 from support.runner.searching import SOAK
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.crash, pytest.mark.server]
 
 RESTARTS: Final = 20 if SOAK else 2
 

@@ -16,6 +16,8 @@ from support.postgres.server import LocalServer
 from support.processes.threads import together
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture(scope="module")
 def database(server: LocalServer) -> Iterator[str]:

@@ -17,6 +17,8 @@ from support.postgres.server import LocalServer, Standby
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture(autouse=True)
 def _frequent_checks(monkeypatch):

@@ -14,6 +14,8 @@ from support.postgres.hosted import POOLED, pgbouncer
 from support.postgres.server import LocalServer
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture(scope="module")
 def german() -> Iterator[LocalServer]:

@@ -12,6 +12,8 @@ from monitor.problems.workers.lock_watcher import LONG
 from support.processes.waiting import wait_until
 from support.stores.stores import plain, rows
 
+pytestmark = pytest.mark.server
+
 watcher = lock_watcher.watcher
 
 

@@ -8,6 +8,8 @@ from dura import DurableEngine
 from dura.base.clock import seconds_between
 from support.postgres.proxy import Proxy
 
+pytestmark = pytest.mark.server
+
 
 @pytest.mark.parametrize(("age", "asks"), [(60, False), (7200, True)])
 def test_a_loop_without_a_pool_counts_on_from_the_last_reading_for_an_hour(server, path, age, asks):

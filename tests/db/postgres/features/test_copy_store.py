@@ -52,6 +52,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import TABLES, dump, rows
 from tui.support.harness import says
 
+pytestmark = pytest.mark.server
+
 Pair = tuple[Any, Any]
 
 KILLED_AFTER_ONE_BATCH = """

@@ -18,6 +18,8 @@ from support.postgres.pools import HOUR, reaches, spawn
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 WORKERS = 3
 
 

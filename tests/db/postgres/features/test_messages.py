@@ -3,8 +3,12 @@
 import threading
 from contextlib import closing
 
+import pytest
+
 from dura import Context, Dura, Transaction
 from support.stores.stores import Address
+
+pytestmark = pytest.mark.server
 
 
 def test_two_tasks_that_send_to_each_other_in_transactions_both_get_one_message(path: Address) -> None:

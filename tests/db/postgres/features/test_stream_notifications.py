@@ -11,6 +11,8 @@ from dura.db.postgres.connect import Server
 from support.postgres.server import LocalServer
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.server
+
 
 def test_items_notify_although_another_commit_has_just_done_so(
     server: LocalServer, path: str, monkeypatch: pytest.MonkeyPatch

@@ -19,6 +19,8 @@ from support.processes.sqlalchemy_drivers import engine_on, in_session
 from support.processes.waiting import wait_until
 from support.stores.stores import own_connection, rows
 
+pytestmark = pytest.mark.server
+
 
 def program(address):
     app = Dura(address)

@@ -27,6 +27,8 @@ from support.stores.stores import dump, plain, rows
 from tui.support import harness
 from tui.support.harness import fill, go_to, running, says, text, until
 
+pytestmark = pytest.mark.server
+
 SECRET = "hunter2-qX7"
 
 Capture = pytest.CaptureFixture[str]

@@ -25,6 +25,8 @@ from support.processes.waiting import wait_until
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 
+pytestmark = pytest.mark.server
+
 LONG = Random(0).randbytes(2000).hex()
 
 

@@ -25,6 +25,8 @@ from support.postgres.server import LocalServer
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 SECRET: Final = "made-up-secret"
 
 ODD_TEXTS: Final = ["", " a ", "NULL", "{a,b}", '"', "\\", '\\"', "'; --", "$1 ? :a %s", "\n\t", "é😀"]

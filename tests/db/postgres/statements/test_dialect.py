@@ -4,12 +4,16 @@ import re
 from contextlib import closing
 from typing import Final
 
+import pytest
+
 from dura import DurableEngine
 from dura.base.text.case_folding import search
 from dura.db.damaged_values import TABLES, columns_of
 from dura.db.postgres.dialect import SPELLINGS, translate
 from dura.db.sqlite.schema.versions import newest_schema
 from support.stores.stores import rows
+
+pytestmark = pytest.mark.server
 
 QUERIES: Final = [
     "SELECT count(*) FROM tasks\nINDEXED BY tasks_live WHERE terminal_at IS NULL",

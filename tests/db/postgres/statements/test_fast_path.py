@@ -34,6 +34,8 @@ from dura.store.spawning.insert_tasks import insert_for_callers
 from support.processes.waiting import wait_until
 from support.stores.stores import TABLES, rows
 
+pytestmark = pytest.mark.server
+
 LEASE = 86_400
 REQUEST = ClaimRequest(worker_id="w", lease_seconds=LEASE, queues=None, max_priority=None)
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(Z|\+00:00)")

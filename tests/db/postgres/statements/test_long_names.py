@@ -8,6 +8,8 @@ from dura import Context, Dura, DurableEngine, NotStorable, TaskFailed
 from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 
+pytestmark = pytest.mark.server
+
 LONG = Random(0).randbytes(2000).hex()
 """Random, since the server compresses what it indexes."""
 

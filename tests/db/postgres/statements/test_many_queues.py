@@ -9,6 +9,8 @@ from dura.store.claims.postgres_fast_path import OPERATIONS
 from dura.store.claims.settle_and_claim import Turn, settle_and_claim
 from support.stores.stores import plain, rows
 
+pytestmark = pytest.mark.server
+
 
 def claim(engine, count, queues=None):
     """Claim for `count` workers in one statement, and return the numbers of the claimed tasks."""

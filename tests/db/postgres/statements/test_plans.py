@@ -39,6 +39,8 @@ from support.stores.claims import started
 from support.stores.clocks import ManualClock
 from support.stores.stores import TABLES, plain
 
+pytestmark = pytest.mark.server
+
 EACH: Final = 250_000 if SOAK else 1_500
 LARGE: Final = dict.fromkeys(("completed", "failed", "sleeping", "pending"), EACH)
 

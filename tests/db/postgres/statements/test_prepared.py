@@ -8,6 +8,8 @@ from dura import DurableEngine, StoreError
 from dura.db.postgres import binding
 from support.stores.stores import plain
 
+pytestmark = pytest.mark.server
+
 FREQUENT = "SELECT count(*) + ? FROM tasks"
 
 

@@ -11,6 +11,8 @@ from dura.db.postgres.connect import Server
 from dura.db.postgres.connection import ServerConnection
 from dura.db.shared_transactions import postgres_app_statements
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def connection(path: str) -> Iterator[ServerConnection]:

@@ -8,6 +8,8 @@ from dura import Dura, DurableEngine, Limit
 from dura.db.postgres.connection import Rows
 from support.postgres.proxy import Proxy
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def proxy(server, path, engine):

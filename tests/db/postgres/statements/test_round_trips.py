@@ -23,6 +23,8 @@ from support.postgres.proxy import Proxy
 from support.processes.waiting import wait_until
 from support.stores.stores import queueing
 
+pytestmark = pytest.mark.server
+
 REQUEST = ClaimRequest(worker_id="w", lease_seconds=86_400, queues=None, max_priority=None)
 RATE = Rate("crm", 1000, per="day")
 IS_LOCKED = """

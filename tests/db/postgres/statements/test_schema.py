@@ -36,6 +36,8 @@ from support.stores.next_release import ADD_COLOUR, NEXT, NextRelease
 from support.stores.stores import TABLES, own_connection, plain, rows
 from tui.support.harness import running, says, text, until
 
+pytestmark = pytest.mark.server
+
 
 def test_the_tables_have_the_columns_of_a_file(engine: DurableEngine, path: str, empty_store: Path) -> None:
     with plain(path) as on_server, plain(empty_store) as in_file:

@@ -15,6 +15,8 @@ from dura.store.operators.audit_log import Actor
 from support.postgres.server import LocalServer
 from support.stores.stores import plain
 
+pytestmark = pytest.mark.server
+
 TIMEOUTS: Final = (
     "SELECT current_setting('statement_timeout'), current_setting('idle_in_transaction_session_timeout')"
 )

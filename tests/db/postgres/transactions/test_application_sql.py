@@ -19,6 +19,8 @@ from support.postgres.server import LocalServer
 from support.processes.waiting import wait_until
 from support.stores.stores import own_connection, rows
 
+pytestmark = pytest.mark.server
+
 DOC = """'{"a": 1}'::jsonb"""
 ARRAY = "(ARRAY[1, 2, 3])"
 

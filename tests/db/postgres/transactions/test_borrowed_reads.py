@@ -8,6 +8,8 @@ import pytest
 from dura import Dura, TransactionError
 from support.postgres.server import LocalServer
 
+pytestmark = pytest.mark.server
+
 
 def test_info_locks_nothing_and_takes_any_isolation_level(server: LocalServer, path: str) -> None:
     app = Dura(path)

@@ -2,6 +2,8 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from dura import DurableEngine
 from dura.db.settlement import Settlement
 from dura.store.claims.claim_runs import ClaimRequest
@@ -10,6 +12,8 @@ from simulations.reference_model.families import PARTS, Program
 from support.processes.waiting import wait_until
 from support.stores.claims import claim
 from support.stores.stores import rows
+
+pytestmark = pytest.mark.server
 
 
 def test_a_parent_wakes_when_its_last_children_end_at_the_same_time(engine: DurableEngine, path: str) -> None:

@@ -16,6 +16,8 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import plain, rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def other(engine: DurableEngine, path: str, clock: ManualClock) -> DurableEngine:

@@ -11,6 +11,8 @@ from dura.store.waits import wake_runs
 from support.processes.sandboxes import sandbox_on
 from support.stores.stores import own_connection, rows
 
+pytestmark = pytest.mark.server
+
 TOO_LONG = random.Random(1).randbytes(1500).hex()
 TOO_LONG_FOR_A_LINE = TOO_LONG[:2685]
 

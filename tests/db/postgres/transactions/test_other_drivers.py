@@ -14,6 +14,8 @@ from support.postgres.proxy import Proxy
 from support.processes.sqlalchemy_drivers import engine_on, in_session
 from support.stores.stores import own_connection, rows
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture(params=["asyncpg", "psycopg", "psycopg2"])
 def driver(request):

@@ -13,6 +13,8 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.stores import own_connection
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture
 def app(path: str, clock: ManualClock) -> Iterator[Dura]:

@@ -31,6 +31,8 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.server
+
 ROUNDS: Final = 300 if SOAK else 10
 
 Engines = list[DurableEngine]

@@ -10,6 +10,8 @@ from dura.db.concurrency.work_signal import WorkSignal
 from dura.workers.background.periodic_jobs import SlotKeeper
 from support.stores.stores import own_connection
 
+pytestmark = pytest.mark.server
+
 
 @pytest.mark.parametrize(
     ("end", "states"), [("commit", ["cancelled", "pending"]), ("rollback", ["pending", "sleeping"])]

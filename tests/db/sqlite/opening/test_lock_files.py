@@ -26,6 +26,8 @@ from workers.handlers.program import Ledger, Program
 from workers.leases import takeover_cases
 from workers.leases.takeover_cases import HOUR, left
 
+pytestmark = pytest.mark.windows
+
 removable = pytest.mark.posix(reason="Windows does not let anyone remove or replace a held lock file")
 
 _HOLD = """

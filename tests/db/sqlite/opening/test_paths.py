@@ -14,6 +14,8 @@ from dura.base.system.processes.memory import usable_memory
 from dura.db.sqlite.file_changes import store_files
 from dura.monitor import Monitor
 
+pytestmark = pytest.mark.windows
+
 on_windows = pytest.mark.skipif(sys.platform != "win32", reason="drives, shares and modes of Windows")
 
 

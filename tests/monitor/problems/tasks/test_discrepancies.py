@@ -20,6 +20,8 @@ from dura.store.steps.discrepancies import NewDiscrepancy
 from support.scenarios.stalled import with_changed_question
 from support.stores.stores import dump
 
+pytestmark = pytest.mark.server
+
 
 def look(engine, task_id=None):
     with Monitor(engine.db_path, clock=engine.now, redaction=Redaction()) as monitor:

@@ -13,6 +13,8 @@ from dura.records import TaskQuery, Want
 from monitor.lists import sites
 from monitor.lists.sites import Site
 
+pytestmark = pytest.mark.server
+
 site = sites.site
 
 

@@ -26,6 +26,8 @@ from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.server
+
 MINUTE, HOUR, DAY = 60, 3_600, 86_400
 
 

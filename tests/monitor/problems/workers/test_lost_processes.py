@@ -19,6 +19,8 @@ from support.processes.waiting import wait_until
 from support.stores.clocks import ManualClock
 from support.stores.pools import seen
 
+pytestmark = pytest.mark.server
+
 
 class Process:
     """A pool with a real lock and a real row, but without threads."""

@@ -15,6 +15,8 @@ from releases.manual.manuals import manuals
 from support.processes.waiting import wait_until
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.sqlite
+
 manual = manuals("examples/chat/")
 
 ASKING = ["> refund order 7", "I will ask a colleague to approve that."]

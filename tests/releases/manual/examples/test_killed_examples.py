@@ -18,7 +18,7 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import Address, rows
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.sqlite]
 
 manual = manuals("examples/import_pages.py", "examples/webhook_builds.py")
 

@@ -9,6 +9,8 @@ from tui.support.harness import EVENT, fill, go_to, open_task, running, says, te
 from tui.support.office import confirm
 from tui.support.stored import run_of
 
+pytestmark = pytest.mark.sqlite
+
 PLACES = {
     "emit": ["sleeping", "tasks", "events", "approvals", "page"],
     "extend": ["leases", "leases/all", "tasks", "tasks/all", "page"],

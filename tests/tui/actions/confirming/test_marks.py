@@ -29,6 +29,8 @@ from tui.support.harness import (
 )
 from tui.support.stored import audit, run_of
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.fixture
 def many(engine: DurableEngine) -> list[str]:

@@ -32,8 +32,6 @@ from tui.support.harness import (
 )
 from tui.support.settling import LONGEST
 
-pytestmark = pytest.mark.server_screen
-
 REFUNDED = "will retry 'ship' and continue from there, although step 'refund' already ran after its failure."
 
 

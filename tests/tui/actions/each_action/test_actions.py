@@ -31,7 +31,7 @@ from tui.support.keyboard import keys_in
 from tui.support.settling import LONGEST
 from tui.support.stored import audit, run_of
 
-pytestmark = [pytest.mark.core, pytest.mark.server_screen]
+pytestmark = pytest.mark.core
 
 
 @pytest.fixture

@@ -10,8 +10,6 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, go_to, in_dialog, monitor, running, says, text, unbroken, until
 
-pytestmark = pytest.mark.server_screen
-
 TYPO = NameError("name 'numbr' is not defined")
 
 

@@ -44,8 +44,6 @@ from tui.support.harness import (
     view,
 )
 
-pytestmark = pytest.mark.server_screen
-
 
 def fail(
     engine: DurableEngine,

@@ -16,6 +16,8 @@ from tui.support.button import LIT
 from tui.support.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until
 from tui.support.stored import audit, run_of
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.fixture
 def cursor(engine: DurableEngine, clock: ManualClock) -> dict[str, Any]:

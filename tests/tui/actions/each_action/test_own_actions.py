@@ -2,11 +2,15 @@
 
 import json
 
+import pytest
+
 from dura import DurableEngine
 from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 from tui.support.harness import ask, fill, go_to, running, says, table, text, tick, until
+
+pytestmark = pytest.mark.sqlite
 
 
 async def test_questions_are_answered_one_after_the_other(

@@ -27,6 +27,8 @@ from tui.support.harness import (
 )
 from tui.support.stored import audit
 
+pytestmark = pytest.mark.sqlite
+
 HOUR = timedelta(hours=1)
 
 

@@ -14,6 +14,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 from tui.support.harness import gone, open_task, running, says, until, view
 
+pytestmark = pytest.mark.sqlite
+
 
 def charge() -> int:
     raise OSError("the bank is down")

@@ -2,6 +2,8 @@
 
 from threading import Event
 
+import pytest
+
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
@@ -10,6 +12,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, fill, monitor, running, says, text, until
 from tui.support.settling import LONGEST
+
+pytestmark = pytest.mark.sqlite
 
 
 def title(pilot: Screen) -> str:

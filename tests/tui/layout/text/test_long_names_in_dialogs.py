@@ -35,6 +35,8 @@ from tui.support.harness import (
     until,
 )
 
+pytestmark = pytest.mark.sqlite
+
 SIZES = [(80, 24), (200, 50)]
 USUAL_WIDTH = 76
 BOOKING = "travel.tasks.reservations.book_hotel_and_flight_for_customer"

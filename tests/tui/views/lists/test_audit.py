@@ -12,8 +12,6 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain
 from tui.support.harness import gone, monitor, rows_shown, running, says, table, until
 
-pytestmark = pytest.mark.server_screen
-
 
 @pytest.fixture
 def acted(engine: DurableEngine, clock: ManualClock) -> list[str]:

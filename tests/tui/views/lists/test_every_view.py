@@ -13,7 +13,7 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, fill, monitor, running, says, table, text, tick, until, view
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.sqlite]
 
 
 async def opened(pilot: Screen, key: ViewSpec) -> None:

@@ -16,8 +16,6 @@ from dura.redaction import Redaction
 from support.stores.claims import claim
 from tui.support.harness import running, says, text, unbroken, until
 
-pytestmark = pytest.mark.server_screen
-
 X = "\N{MULTIPLICATION SIGN}"
 
 

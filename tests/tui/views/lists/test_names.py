@@ -18,8 +18,6 @@ from dura.redaction import MARK, Redaction
 from support.stores import stores
 from tui.support.harness import ask, claim, rows_shown, running, says, until
 
-pytestmark = pytest.mark.server_screen
-
 
 def read(path, clock, **wanted):
     with Monitor(path, clock=clock, redaction=Redaction()) as monitor:

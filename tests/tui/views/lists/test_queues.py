@@ -21,6 +21,8 @@ from support.stores.stores import Address
 from tui.support.harness import go_to, running, says, table, text, tick, until, view
 from tui.support.stored import found
 
+pytestmark = pytest.mark.sqlite
+
 
 def work(engine: DurableEngine, queue: str, count: int) -> None:
     for _ in range(count):

@@ -20,6 +20,8 @@ from support.processes.waiting import wait_until
 from support.stores.claims import started
 from tui.support.harness import ask, running, says, text
 
+pytestmark = pytest.mark.sqlite
+
 IN_15_MINUTES = RetryStrategy(kind="fixed", base_seconds=900, jitter_factor=0)
 
 

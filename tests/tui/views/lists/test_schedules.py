@@ -1,7 +1,5 @@
 """The list of schedules, and its actions."""
 
-import pytest
-
 from dura import Dura, DurableEngine
 from support.processes.scheduling import scheduled
 from support.stores.clocks import ManualClock
@@ -9,8 +7,6 @@ from support.stores.stores import Address
 from tui.support.button import LIT
 from tui.support.harness import go_to, running, says, table, text, until, view
 from tui.support.settling import settled
-
-pytestmark = pytest.mark.server_screen
 
 
 async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(

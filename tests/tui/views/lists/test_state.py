@@ -12,8 +12,6 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import gone, monitor, running, says, table, text, tick, until
 
-pytestmark = pytest.mark.server_screen
-
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 

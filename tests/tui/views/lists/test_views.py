@@ -30,6 +30,8 @@ from tui.support.harness import (
     until,
 )
 
+pytestmark = pytest.mark.sqlite
+
 FIXTURE = Path(__file__).parents[3] / "fixtures" / "store-1.3.0.db"
 
 

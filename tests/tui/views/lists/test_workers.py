@@ -17,6 +17,8 @@ from support.stores.dead_pools import kill_pool_during_load
 from support.stores.stores import Address, rows
 from tui.support.harness import go_to, gone, monitor, running, says, table, text, tick, until
 
+pytestmark = [pytest.mark.sqlite, pytest.mark.windows]
+
 
 def dead_worker() -> str:
     """The id of a worker whose process has ended."""

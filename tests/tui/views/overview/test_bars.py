@@ -20,6 +20,8 @@ from monitor.lists.monitored import park
 from support.stores.claims import claim, started
 from tui.support.harness import running, says, text
 
+pytestmark = pytest.mark.sqlite
+
 RUNNING = Want(leases=9, workers=True, tasks=TaskQuery(state="running", sort="due"))
 
 

@@ -12,6 +12,8 @@ from support.stores.claims import started
 from tui.support.company import CREDIT_NOTE, INVOICE, KEYS, REFUND
 from tui.support.harness import caught_up, running, says, table, text, until, view
 
+pytestmark = pytest.mark.sqlite
+
 
 def fail(engine, name, error):
     task = started(engine, name=name, params=None, max_attempts=1)

@@ -1,8 +1,12 @@
 """The overview's rows for tasks that only a person can move on: blocked ones, and steps in doubt."""
 
+import pytest
+
 from dura import Context, Dura, Step, process_task
 from support.stores.claims import claim
 from tui.support.harness import running, says, text, unbroken, view
+
+pytestmark = pytest.mark.sqlite
 
 
 def work(engine, app) -> None:

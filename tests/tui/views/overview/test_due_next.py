@@ -13,6 +13,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, fill, monitor, running, says, table, text, tick, until, view
 
+pytestmark = pytest.mark.sqlite
+
 
 def back_off(engine: DurableEngine, name: str = "sync_crm") -> str:
     """Let a task fail its first attempt. The next one is due in ten minutes."""

@@ -18,7 +18,8 @@ from tui.support.harness import Screen, running, says, text, until, view
 from tui.support.in_sql import FAILED, Lines, Store
 from tui.support.storm import make_storm
 
-pytestmark = pytest.mark.server_screen
+pytestmark = pytest.mark.server
+
 
 SIZES: Final = (1_000, 1_000_000) if SOAK else (1_000, 20_000)
 
@@ -80,7 +81,6 @@ def as_file(address: Address, folder: Path) -> Path:
     return folder / "rows.db"
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("size", SIZES)
 async def test_every_number_is_what_sql_finds(
     path: Address, engine: DurableEngine, clock: ManualClock, size: int, tmp_path: Path, monkeypatch

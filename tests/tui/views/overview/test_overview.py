@@ -36,6 +36,8 @@ from tui.support.harness import (
     view,
 )
 
+pytestmark = pytest.mark.sqlite
+
 
 def pause_queues(engine: DurableEngine, clock: ManualClock, count: int) -> None:
     """A problem and a task name for each of so many queues."""

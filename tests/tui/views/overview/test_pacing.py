@@ -1,7 +1,11 @@
 """The screens of tasks that wait for a rate limit, are debounced, or are notices."""
 
+import pytest
+
 from monitor.lists import sites
 from tui.support.harness import gone, running, says, unbroken
+
+pytestmark = pytest.mark.sqlite
 
 site = sites.site
 

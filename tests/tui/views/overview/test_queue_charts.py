@@ -8,6 +8,8 @@ from dura_tui.views.bar_chart import COMPLETED, _with_axis, sparkline
 from support.stores.series import living_pool, period, record
 from tui.support.harness import go_to, running, says, table, text
 
+pytestmark = pytest.mark.sqlite
+
 
 def styles(line):
     return [style for _, style in line]
