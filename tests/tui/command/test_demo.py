@@ -1,4 +1,4 @@
-"""The demo's store shows every ability of the monitor at once, is alive, and can be acted on."""
+"""The demo's store shows every ability of the monitor at once, and is alive. These tests only watch it."""
 
 import json
 import re
@@ -9,19 +9,18 @@ from unittest.mock import patch
 
 import pytest
 
-from dura import DurableEngine
 from dura.base.clock import system_clock
 from dura.base.states import SleepCause
 from dura.monitor import Monitor
 from dura.monitor.format.cells import plain
 from dura.monitor.problems.collect import problems
 from dura.monitor.task.waterfall import waterfall
-from dura.records import History, HistoryQuery, TaskDetail, TaskQuery, TaskRow, Want
+from dura.records import History, HistoryQuery, TaskDetail, TaskQuery, Want
 from dura.records.monitor.queries import HistoryPeriod
-from dura_tui.demo.shop import world
 from dura_tui.demo.store import DemoStore
 from dura_tui.first_read import OVERVIEW
 from support.processes.waiting import wait_until
+from tui.command.demo_tasks import tasks
 
 
 @pytest.fixture(scope="module")
@@ -35,20 +34,6 @@ def demo() -> Iterator[DemoStore]:
 def monitor(demo: DemoStore) -> Iterator[Monitor]:
     with Monitor(demo.path) as monitor:
         yield monitor
-
-
-@pytest.fixture
-def operator(demo: DemoStore) -> Iterator[DurableEngine]:
-    engine = DurableEngine(demo.path, create=False, upgrade=False)
-    yield engine
-    assert engine.check() == ()
-    engine.close()
-
-
-def tasks(monitor: Monitor, name: str) -> tuple[TaskRow, ...]:
-    page = monitor.snapshot(Want(tasks=TaskQuery(name=name))).tasks
-    assert page is not None
-    return page.tasks
 
 
 def test_the_past_fills_the_monitor_at_once(monitor: Monitor) -> None:
@@ -164,71 +149,12 @@ def test_an_import_reports_progress_and_logs(monitor: Monitor) -> None:
     wait_until(says_something)
 
 
-def test_the_assistant_streams_its_answers_and_asks_before_it_pays(
-    monitor: Monitor, operator: DurableEngine
-) -> None:
-    def says(task_id: str, words: str) -> bool:
-        detail = monitor.snapshot(Want(task_id=task_id)).task
-        assert detail is not None
-        assert detail.conversation is not None
-        return any(words in (passage.text or "") for passage in detail.conversation.passages)
-
-    [question] = [each for each in operator.open_questions() if "refund" in each.step]
-    assert says(question.task_id, "I can pay ord_1012 back")
-    operator.answer_question(task_id=question.task_id, answer=True)
-    operator.send_message(task_id=question.task_id, message="Thanks!")
-    wait_until(lambda: says(question.task_id, "You are welcome"))
-    assert says(question.task_id, "Done: 49 EUR")
-
-
-def test_questions_have_a_form_of_each_kind_and_are_answered(operator: DurableEngine) -> None:
-    answers = {"approval": False, "supplier": "Atelier 9", "delivery": {"day": "Monday", "floor": 4}}
-    asked = {
-        question.step: question for question in operator.open_questions() if "refund" not in question.step
-    }
-    assert asked.keys() == answers.keys()
-    for step, question in asked.items():
-        operator.answer_question(task_id=question.task_id, answer=answers[step], actor="test")
-    results = {}
-
-    def all_end() -> bool:
-        results.update({step: operator.get_task(question.task_id).result for step, question in asked.items()})
-        return None not in results.values()
-
-    wait_until(all_end)
-    assert (results["approval"], results["supplier"]) == ("refused", "Atelier 9 delivers")
-    assert results["delivery"]["floor"] == 4
-
-
 def test_the_workers_go_on_with_the_run_of_a_server_that_dies(monitor: Monitor) -> None:
     def taken_over() -> bool:
         workers = monitor.snapshot(Want(workers=True)).workers
         return any(run.loss.taken_over_by for worker in workers for run in worker.lost)
 
     wait_until(taken_over)
-
-
-@pytest.fixture
-def hurry(demo: DemoStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Steps take a twentieth of their time. The tests above need them slow, to see them run."""
-    work = world.work
-    monkeypatch.setattr(world, "work", lambda seconds: work(seconds / 20))
-
-
-@pytest.mark.usefixtures("hurry")
-def test_a_requeue_cures_the_invoices_that_failed(monitor: Monitor, operator: DurableEngine) -> None:
-    failed = tasks(monitor, "send_invoice")
-    assert {task.state for task in failed} == {"failed"}
-    for task in failed:
-        operator.requeue_task(task.task_id)
-    wait_until(lambda: {task.state for task in tasks(monitor, "send_invoice")} == {"completed"})
-
-
-@pytest.mark.usefixtures("hurry")
-def test_the_newsletter_is_sent_once_its_queue_is_resumed(monitor: Monitor, operator: DurableEngine) -> None:
-    assert {task.state for task in tasks(monitor, "send_newsletter")} == {"pending"}
-    assert operator.resume_queue("mail")
-    wait_until(lambda: {task.state for task in tasks(monitor, "send_newsletter")} == {"completed"})
 
 
 def test_the_state_has_several_namespaces_with_nested_values_that_change(monitor: Monitor) -> None:
