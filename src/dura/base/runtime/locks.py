@@ -3,6 +3,20 @@
 If gevent patches `threading` after this module was imported (a "late patch"), threads become greenlets while
 these locks remain operating system locks. Waiting for such a lock then blocks all greenlets, including the
 one that would release it.
+
+Ctrl-C raises `KeyboardInterrupt` on the main thread after almost any call, at the start of any Python function, and at
+the end of any loop. Other signal handlers may raise other exceptions there. Code that can run on the main thread
+therefore follows these rules. `tests/store/basics/test_interrupts.py` searches for violations.
+
+- Use this module's `Lock` and `RLock`. A late patch by gevent does not replace them.
+- Take a lock only with `with lock:`. If the interrupt comes between `acquire()` and `try:`, or after `acquire()` in an
+  `__enter__` or `@contextmanager` written in Python, the lock stays held.
+- Interrupts can also come during cleanup. If other threads depend on the cleanup, run it on a thread, which no signal
+  reaches: `except BaseException: start_clean_up(clean_up, arguments); raise`. `start_clean_up` must be the first call
+  in the handler.
+- Never raise the exception of one caller in the call of another, unless it comes from the other's operation.
+- An application's timeout may derive from `ValueError` or `OSError`. To treat such an exception as a damaged value or a
+  missing file, write `except raised_by_dura(ValueError):` (`errors.py`), which lets the application's exceptions pass.
 """
 
 import math

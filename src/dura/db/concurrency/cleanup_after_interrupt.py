@@ -1,6 +1,6 @@
 """Runs cleanup after an interrupt on a new thread, where a second Ctrl-C cannot stop it.
 
-See "How to hold a lock" in CONTRIBUTING.md.
+`base/runtime/locks.py` has the rules for code that Ctrl-C can interrupt.
 """
 
 from _thread import start_new_thread
