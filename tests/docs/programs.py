@@ -2,7 +2,6 @@
 
 import re
 import signal
-import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 from docs.support.pages import ENVIRONMENT, Block
 from dura import DurableEngine, StoreError
 from dura.monitor import Monitor
+from support.processes import forked
 from support.processes.waiting import can_be_told_to_end, wait_until
 
 _POOL = re.compile(r"\brun_workers?\(|\bapp\.run\(")
@@ -61,7 +61,7 @@ class Program:
         self._printed, self._complaints = folder / "printed", folder / "complaints"
         (folder / name).write_text(text)
         with self._printed.open("w") as out, self._complaints.open("w") as err:
-            self.process = subprocess.Popen(
+            self.process = forked.Popen(
                 [sys.executable, "-u", name], cwd=folder, env=ENVIRONMENT, stdout=out, stderr=err
             )
 

@@ -12,6 +12,7 @@ import pytest
 
 from cli.program.shop import Command
 from dura import Context, Dura, DurableEngine
+from support.processes import forked
 from support.processes.shells import split
 from support.processes.waiting import OWN_CONSOLE, press_ctrl_c, wait_until
 from support.stores.stores import Address, dump, files_beside
@@ -77,7 +78,7 @@ def deploy(ready_store: Address, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 def program(*words: str) -> subprocess.Popen[str]:
     line = [sys.executable, "-m", "dura", "replay", "orders", *words]
-    return subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **OWN_CONSOLE)
+    return forked.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **OWN_CONSOLE)
 
 
 def test_unchanged_code_is_safe(dura: Command, deploy: Deploy) -> None:

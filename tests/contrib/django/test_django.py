@@ -14,6 +14,7 @@ from dura import DurableEngine
 from dura.base.ids import new_ids
 from releases.stores.dumps import restore
 from support.postgres.server import LocalServer
+from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import dump, own_connection, plain, rows
 
@@ -24,7 +25,7 @@ class Project:
     store: str
 
     def python(self, *words: str, code: int = 0) -> str:
-        done = subprocess.run(
+        done = forked.run(
             [sys.executable, *words],
             cwd=self.folder,
             capture_output=True,
@@ -40,7 +41,7 @@ class Project:
 
     @contextmanager
     def worker(self, *words: str) -> Iterator[subprocess.Popen[bytes]]:
-        with subprocess.Popen(
+        with forked.Popen(
             [sys.executable, "manage.py", "dura", "worker", *words], cwd=self.folder
         ) as process:
             try:

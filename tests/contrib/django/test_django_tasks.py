@@ -2,11 +2,12 @@
 
 import os
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from support.processes import forked
 
 SETTINGS = """
 SECRET_KEY = "test"
@@ -26,7 +27,7 @@ def test_a_projects_tests_pass(tmp_path: Path, cases: str) -> None:
     plugins = ["-p", "pytest_django.plugin", "-p", "dura.testing"]
     # Django ignores `close` for a database in memory, and Python warns of such connections.
     warnings = ["-Werror", "-Wignore:unclosed database:ResourceWarning"]
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, "-m", "pytest", "-q", *warnings, "--ds=site_settings", *plugins, "site_tests.py"],
         cwd=tmp_path,
         env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""},

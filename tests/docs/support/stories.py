@@ -2,11 +2,11 @@
 
 import os
 import re
-import subprocess
 import sys
 from pathlib import Path
 
 from dura import DurableEngine
+from support.processes import forked
 from support.stores.stores import Address
 
 BLOCKED_LOOP = r"the event loop that runs \d+ async tasks has been blocked .*\n(?:  .*\n)*"
@@ -15,7 +15,7 @@ BLOCKED_LOOP = r"the event loop that runs \d+ async tasks has been blocked .*\n(
 
 def run(example: Path, *arguments: str, temporary: Path | None, warning: str = "") -> list[str]:
     """Run an example, which must succeed and log nothing but this warning (a regular expression). Returns its output."""
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, str(example), *arguments],
         env=None if temporary is None else {**os.environ, "TMPDIR": str(temporary)},
         capture_output=True,

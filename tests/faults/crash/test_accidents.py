@@ -109,7 +109,7 @@ ACCIDENTS = {
 def test_every_confirmed_task_finishes_after_a_restart(tmp_path, accident, is_killed):
     (tmp_path / "data").mkdir()
     path, log = tmp_path / "data" / "jobs.db", tmp_path / "log"
-    with log.open("w") as file, subprocess.Popen([*PROGRAM, path], **PIPES | {"stderr": file}) as server:
+    with log.open("w") as file, forked.Popen([*PROGRAM, path], **PIPES | {"stderr": file}) as server:
         shop = Shop(path, server)
         assert not shop.server_spawns()
         accident.cause(shop)

@@ -13,6 +13,7 @@ from docs.programs import save_files
 from docs.support.scripted_model import OUTAGE, SILENCE, ScriptedModel, scripted_model, tool_outputs
 from dura import DurableEngine
 from releases.manual.manuals import manuals
+from support.processes import forked
 from support.processes.waiting import wait_until
 from support.runner.needs import require_group
 
@@ -69,7 +70,7 @@ def worker(recipe: str, folder: Path, model: ScriptedModel) -> Iterator[subproce
         "NO_PROXY": "*",
     }
     command = [sys.executable, "worker.py", recipe]
-    with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as process:
+    with forked.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
         finally:

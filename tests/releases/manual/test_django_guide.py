@@ -1,6 +1,5 @@
 """The settings, the task and the test of the guide to Django work in a new project."""
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -8,6 +7,7 @@ import pytest
 
 from docs.support.pages import ENVIRONMENT
 from releases.manual.manuals import manuals
+from support.processes import forked
 
 django = pytest.importorskip("django")
 
@@ -26,8 +26,8 @@ class Expense(models.Model):
 
 def test_the_guide_s_test_passes_in_a_new_project(manual, tmp_path: Path) -> None:
     def python(*arguments: str) -> str:
-        done = subprocess.run(
-            [sys.executable, *arguments], cwd=tmp_path, env=ENVIRONMENT, capture_output=True, text=True, check=False
+        done = forked.run(
+            [sys.executable, *arguments], cwd=tmp_path, env=ENVIRONMENT, capture_output=True, text=True, check=False, timeout=600
         )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout + done.stderr

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from simulations.pool_modes.catalog import DJANGO, FILES, WAYS, Way
 from simulations.pool_modes.comparison import differences
+from support.processes import forked
 
 APP = Path(__file__).with_name("shop.py")
 _START_AND_STOP_SECONDS = 18
@@ -38,7 +39,7 @@ def differences_in(
         }
         env.pop("DJANGO_SETTINGS_MODULE", None)
         command = [sys.executable, "-m", "simulations.pool_modes.running", name, str(within)]
-        with subprocess.Popen(command, cwd=folder, env=env, start_new_session=True) as program:
+        with forked.Popen(command, cwd=folder, env=env, start_new_session=True) as program:
             try:
                 assert program.wait(within + _START_AND_STOP_SECONDS) == 0, "see the captured output"
             finally:

@@ -13,6 +13,7 @@ import pytest
 
 from dura import DurableEngine
 from releases.manual.manuals import manuals
+from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
@@ -26,7 +27,7 @@ def test_an_expense_is_paid_after_its_approval_although_the_worker_is_killed(exa
 
     def manage(*words: str) -> subprocess.Popen[bytes]:
         with log.open("a") as out:
-            process = subprocess.Popen(
+            process = forked.Popen(
                 [sys.executable, "-u", "manage.py", *words], cwd=site, stdout=out, stderr=out
             )
         stack.callback(process.wait)
