@@ -113,6 +113,8 @@ class PlanView(VerticalScroll, can_focus=False):
         return replace(request, seen_plan=self.reading.plans.get(request.task_id, Plan(task=nothing)))
 
     def on_plan_view_read(self, message: Read) -> None:
+        if not (self.app.is_running and self.screen in self.app.screen_stack):
+            return  # The dialog is closing, and some of its widgets may be gone.
         is_stale, reading = self._abandon is None or self._abandon.is_set(), message.reading
         if isinstance(reading, int):
             if self.is_awaited and not is_stale:

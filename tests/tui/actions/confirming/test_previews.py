@@ -465,3 +465,22 @@ async def test_a_replaced_task_is_refused_with_its_reason_before_y_is_asked_for(
         await pilot.press("R")
         await shows(pilot, "requeue refused", replacement[-8:])
         assert LIT not in text(pilot)
+
+
+async def test_a_plan_that_arrives_while_its_dialog_closes_is_dropped(orders, clock, gate):
+    task_id = orders.run("refunding")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "5", task_id)
+        type_ahead(pilot, "R")
+        await shows(pilot, "Checking what will happen")
+        dialog, arrived = pilot.app.screen, []
+        view = dialog.plan
+        view._post = arrived.append
+        gate.set()
+        await until(pilot, lambda: arrived)
+        # Textual removes the widgets of a dialog side by side, so any of them can be the last one.
+        await dialog.menu.remove()
+        dialog.dismiss()
+        view.on_plan_view_read(view.Read(arrived[0]))
+        await until(pilot, lambda: not view.is_attached)
+    assert set(orders.states()) == {"failed"}
