@@ -27,6 +27,7 @@ def test_program_runs_and_prints_what_the_page_says(block: Block, tmp_path: Path
     check_program(block, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", WITH_TESTS, ids=lambda page: page.stem)
 def test_tests_on_a_page_pass(page: Path, tmp_path: Path) -> None:
     save_files(SHOWN[page], tmp_path)

@@ -4,10 +4,14 @@ import subprocess
 import sys
 from contextlib import closing
 
+import pytest
+
 from docs.support.layouts import check_layout
 from docs.support.pages import ENVIRONMENT
 from dura import DurableEngine
 from support.processes.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 FACTORY = """# shop/factory.py
 from dura import Dura

@@ -5,8 +5,12 @@ import re
 from importlib import import_module
 from pkgutil import resolve_name
 
+import pytest
+
 from docs.support.pages import DOCS, PUBLIC_API, TOOLS
 from dura.cli.commands import COMMANDS
+
+pytestmark = pytest.mark.slow
 
 REFERENCE = DOCS / "reference"
 

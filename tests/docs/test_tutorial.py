@@ -10,7 +10,7 @@ from docs.support.pages import DOCS, blocks, masked
 from docs.support.reader import reading
 from releases.manual.tutorial import follow
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.crash, pytest.mark.slow]
 
 _SHORT_HOST: Final = 4
 

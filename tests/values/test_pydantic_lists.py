@@ -16,6 +16,8 @@ from dura.values.codecs.builder import codec_of
 from dura.values.codecs.pydantic_columns import ColumnComparison
 from dura.values.codecs.pydantic_round_trip import Comparison
 
+pytestmark = pytest.mark.slow
+
 LENGTH = 450
 """More than two batches."""
 

@@ -9,7 +9,7 @@ from dura.app.execution.failures import to_settlement
 from dura.cli import main
 from dura.store.steps.failure_reasons import WAITED
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 
 def refuse():

@@ -9,7 +9,7 @@ from dura.store.spawning.new_task import Rules
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.stores import rows
 
-pytestmark = [pytest.mark.core, both_kinds]
+pytestmark = both_kinds
 
 LIMIT = Limit("search", 3, only_running=True)
 OPTIONS = {"limit": LIMIT, "deadline": 7200}

@@ -29,8 +29,6 @@ from support.scenarios.kinds import both_kinds, task_of
 from support.stores.claims import claim
 from support.stores.stores import refusing
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def notices(app: Dura) -> list[Notice]:

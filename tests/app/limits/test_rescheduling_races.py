@@ -24,7 +24,7 @@ from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 from support.stores.stores import Address, rows
 
-pytestmark = [pytest.mark.search, pytest.mark.server]
+pytestmark = [pytest.mark.search, pytest.mark.server, pytest.mark.slow]
 
 TASKS_PER_NAME = 16
 SLOTS = 2

@@ -210,6 +210,7 @@ def test_a_line_asks_once_more_if_a_pool_with_the_old_rate_has_answered(sandbox)
     assert program.began == {0: 0, 1: 300}
 
 
+@pytest.mark.slow
 def test_many_urgent_calls_pass_a_backlog_which_keeps_its_order_and_needs_no_more_runs(sandbox, kind):
     program = Program(sandbox, Rate("api", 1, per=10))
     for number in range(50):

@@ -11,6 +11,8 @@ import pytest
 from dura import DurableEngine
 from support.processes.waiting import ask_to_stop, wait_until
 
+pytestmark = pytest.mark.slow
+
 _SHOP = """
 import os, sys
 from dura import Dura

@@ -13,6 +13,8 @@ import pytest
 from dura import Cron, Dura
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 WORKER = """
 import datetime, sys, dura
 if sys.argv[2] == "False":

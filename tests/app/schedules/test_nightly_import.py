@@ -11,6 +11,8 @@ from support.processes import forked
 from support.processes.waiting import ask_to_stop, can_be_told_to_end, wait_until
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("nightly.py")
 
 

@@ -20,7 +20,7 @@ from support.postgres.server import LocalServer
 from support.processes.sandboxes import sandbox_on
 from support.stores.stores import rows
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ def old(tmp_path: Path) -> Path:
     return Path(shutil.copy(FIXTURE, tmp_path / "old.db"))
 
 
+@pytest.mark.slow
 def test_every_look_works_and_changes_no_byte(dura: Command, old: Path) -> None:
     before = old.read_bytes()
     failed = dura("tasks", old, "--state", "failed", "--json").json["tasks"][0]["task_id"]

@@ -11,7 +11,7 @@ from cli.reading.reading_commands import LOOKS
 from dura import DurableEngine
 from support.stores.stores import Address, plain
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,8 @@ import pytest
 from support.processes.waiting import wait_until
 from support.stores.stores import dump
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """\
 import asyncio, os, time
 from dura import AsyncContext, Context, Dura, GiveUp

@@ -18,6 +18,8 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import dump, own_connection, plain, rows
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Project:

@@ -8,6 +8,8 @@ import pytest
 
 from support.processes import forked
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("database_program.py")
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from support.processes import forked
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = """
 SECRET_KEY = "test"
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "dura.contrib.django"]

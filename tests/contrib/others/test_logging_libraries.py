@@ -10,6 +10,8 @@ import pytest
 from dura import DurableEngine
 from support.processes.waiting import ask_to_stop, wait_until
 
+pytestmark = pytest.mark.slow
+
 START = """
 import io, logging, logging.config
 from dura import AsyncContext, Context, Dura

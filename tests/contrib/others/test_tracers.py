@@ -11,7 +11,7 @@ from db.sqlite.schema.earlier_formats import take_back
 from dura import DurableEngine
 from simulations.pool_modes.catalog import DJANGO, FILES, NO_EXPORT
 
-pytestmark = pytest.mark.posix(reason="`opentelemetry-instrument` replaces its process")
+pytestmark = [pytest.mark.slow, pytest.mark.posix(reason="`opentelemetry-instrument` replaces its process")]
 
 
 def run_traced(folder: Path, program: str, *arguments: str, **env: str) -> subprocess.CompletedProcess[str]:

@@ -12,6 +12,8 @@ from dura import AsyncContext, Dura, GiveUp, Monitor, TaskFailed
 from dura.contrib.pydantic_ai import Durability
 from dura.records import Want
 
+pytestmark = pytest.mark.slow
+
 
 class Engine:
     """Each task ends as failed, so that it can be requeued from any step."""

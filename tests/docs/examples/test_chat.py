@@ -9,7 +9,7 @@ from docs.examples.chat_clients import Page, serving
 from docs.support.pages import ROOT
 from support.processes.waiting import wait_until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def test_readers_end_with_their_connections_and_do_not_keep_the_server_from_stopping(ready_file, tmp_path):

@@ -15,7 +15,11 @@ from dura import Dura
 from support.processes import forked
 from support.processes.waiting import kill, wait_until
 
-pytestmark = [pytest.mark.crash, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's locks")]
+pytestmark = [
+    pytest.mark.crash,
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's locks"),
+]
 
 PROGRAM = [sys.executable, str(Path(__file__).with_name("shopkeeper.py"))]
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}

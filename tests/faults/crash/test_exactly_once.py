@@ -10,7 +10,7 @@ from faults.crash import transfer
 from support.processes import forked
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.search, pytest.mark.server]
+pytestmark = [pytest.mark.search, pytest.mark.server, pytest.mark.slow]
 
 
 @pytest.mark.crash

@@ -260,6 +260,7 @@ def test_a_file_that_changes_while_it_is_open_is_reported_or_works(
 # --- disks ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_full_and_read_only_disks_are_reported_and_left_unchanged(tmp_path: Path) -> None:
     printed = with_own_disks(Path(__file__).with_name("small_disk.py"), tmp_path, within=120)
     ends: dict[str, dict[str, Any]] = json.loads(printed)

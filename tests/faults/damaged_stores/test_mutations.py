@@ -16,7 +16,7 @@ from support.runner.searching import SOAK, SOAK_SEED
 from support.stores.claims import claim
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 SHAPES: Final = ("still", "killed", "killed", "1.3.0")
 

@@ -15,7 +15,7 @@ from dura import DurableEngine
 from faults.damaged_stores.mutations import age, trace
 from faults.damaged_stores.other_user import Visitor, shared_folder, visitor
 
-pytestmark = [pytest.mark.search, pytest.mark.root]
+pytestmark = [pytest.mark.search, pytest.mark.root, pytest.mark.slow]
 
 WRITER = """
 import os, sys

@@ -179,6 +179,7 @@ def keys(snapshot: Snapshot) -> list[str]:
     return sorted(group.key for group in groups.groups)
 
 
+@pytest.mark.slow
 def test_the_longest_filter_that_can_be_typed_is_answered(shop: DurableEngine, monitor: Monitor) -> None:
     values = ",".join("ab"[place % 2] for place in range(100))
     line = " ".join(f"{field}:{values}" for field in ("name", "error", "step", "id", "event") * 3)

@@ -27,8 +27,6 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import ask
 
-pytestmark = pytest.mark.core
-
 look = verdict_lines.look
 
 

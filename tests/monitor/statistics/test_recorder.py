@@ -22,6 +22,8 @@ from support.stores.claims import claim
 from support.stores.pools import seen
 from support.stores.stores import dump, rows
 
+pytestmark = pytest.mark.slow
+
 
 class Site:
     """A store with a recorder, whose tasks the test settles itself."""

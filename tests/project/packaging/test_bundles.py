@@ -15,7 +15,10 @@ from PyInstaller.exceptions import PythonLibraryNotFoundError
 import dura
 from support.processes.waiting import wait_until
 
-pytestmark = pytest.mark.posix(reason="the bundles are built only for the system that runs the suite")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.posix(reason="the bundles are built only for the system that runs the suite"),
+]
 
 SOURCE = Path(dura.__file__).parents[1]
 

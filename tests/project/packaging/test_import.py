@@ -18,6 +18,8 @@ import dura.records
 import dura.workers
 from support.runner.needs import require_group
 
+pytestmark = pytest.mark.slow
+
 LISTS_WHAT_IT_LOADED = """
 import sys
 from pathlib import Path

@@ -20,6 +20,8 @@ import pytest
 from dura import TaskRef
 from dura.base.runtime import lazy_dataclass
 
+pytestmark = pytest.mark.slow
+
 DESCRIBES_EVERY_CLASS = """
 import dataclasses, importlib, inspect, json, pkgutil, re, sys
 import dura

@@ -18,6 +18,8 @@ import pytest
 
 from dura import DurableEngine
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 PAGE = ROOT / "docs" / "benchmarks.md"
 

@@ -22,6 +22,7 @@ MARGIN: Final = 0.03
 Samples = dict[str, dict[str, list[int]]]
 
 
+@pytest.mark.slow
 def test_tasks_and_spawns_stay_within_their_ceilings(ready_file: Address) -> None:
     database = "sqlite" if isinstance(ready_file, Path) else "postgres"
     program = [sys.executable, str(Path(__file__).with_name("costs.py")), str(ready_file)]

@@ -13,10 +13,14 @@ from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from dura.base.reserved_names import WaitKind
 from dura.monitor.problems.blocked_tasks import _WEIGHTS
 from dura.monitor.task.diagnose_running import TROUBLE
 from dura.records.monitor.wait_reasons import Cause
+
+pytestmark = pytest.mark.slow
 
 SOURCE = Path(__file__).parents[3] / "src"
 

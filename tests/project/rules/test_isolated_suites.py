@@ -8,7 +8,7 @@ import pytest
 from dura import DurableEngine
 from support.processes import forked
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 CLIENT = """
 import asyncio

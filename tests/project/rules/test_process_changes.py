@@ -11,7 +11,10 @@ import pytest
 
 from dura.parsing.durations import parse_duration
 
-pytestmark = pytest.mark.posix(reason="the program reads limits, timers and the mask of signals")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.posix(reason="the program reads limits, timers and the mask of signals"),
+]
 
 MANUAL = Path(__file__).parents[3] / "docs/reference/workers.md"
 

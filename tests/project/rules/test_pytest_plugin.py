@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 USES_THE_FIXTURE = """
 from dura import Dura
 

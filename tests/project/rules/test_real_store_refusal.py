@@ -9,6 +9,8 @@ import pytest
 
 from dura import DurableEngine, pytest_plugin
 
+pytestmark = pytest.mark.slow
+
 CONFTEST = """
 from dura import Dura
 

@@ -6,8 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from support.runner.searching import SEED_VARIABLE
 from support.runner.soaking import PARTS, Round, run_round, soak
+
+pytestmark = pytest.mark.slow
 
 
 class Rounds:

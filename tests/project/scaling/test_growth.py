@@ -7,6 +7,8 @@ from project.scaling.cases import CASES
 from project.scaling.meter import TICK, CountedConnection, Store
 from support.processes.sandboxes import sandbox_on
 
+pytestmark = pytest.mark.slow
+
 FLOORS = {"instructions": 5 * TICK, "statements": 2}
 """Smaller costs are too coarse to compare."""
 

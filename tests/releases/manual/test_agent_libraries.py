@@ -17,7 +17,7 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.runner.needs import require_group
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.crash, pytest.mark.slow]
 
 PAGE = "docs/howto/agent-libraries.md"
 manual = manuals(PAGE)

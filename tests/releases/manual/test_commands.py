@@ -18,6 +18,8 @@ from dura.cli import main
 from releases.manual.manuals import RELEASED
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 OPERATE, BACKUPS = "docs/howto/operate.md", "docs/howto/backups.md"
 HEALTH, DEPLOY = "docs/howto/health-and-metrics.md", "docs/howto/deploy.md"
 

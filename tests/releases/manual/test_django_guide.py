@@ -9,6 +9,8 @@ from docs.support.pages import ENVIRONMENT
 from releases.manual.manuals import manuals
 from support.processes import forked
 
+pytestmark = pytest.mark.slow
+
 django = pytest.importorskip("django")
 
 PAGE = "docs/howto/django.md"

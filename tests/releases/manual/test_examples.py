@@ -18,6 +18,8 @@ from support.processes.sandboxes import sandbox_on
 from support.processes.waiting import wait_until
 from support.stores.stores import Address, plain, rows
 
+pytestmark = pytest.mark.slow
+
 # Each example may log only the lines that its story explains. Their wording may change.
 GAVE_UP = r"(.*nobody approved it.*\n)+"
 TOOK_OVER = r"worker .*\n"

@@ -6,6 +6,8 @@ from docs.programs import check_program, has_tests, programs_on, save_files
 from docs.support.pytest_runs import run_pytest
 from releases.manual.manuals import MANUALS, TODAY
 
+pytestmark = pytest.mark.slow
+
 
 def pages_of(manual):
     """The README and the tutorial are left out, since they have tests of their own."""

@@ -1,7 +1,11 @@
 """The modules of the guide to a project's layout work, with workers in several processes."""
 
+import pytest
+
 from docs.support.layouts import check_layout
 from releases.manual.manuals import manuals
+
+pytestmark = pytest.mark.slow
 
 PAGE = "docs/howto/layout.md"
 manual = manuals(PAGE)

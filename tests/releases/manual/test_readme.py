@@ -14,6 +14,8 @@ from dura.testing import Sandbox
 from releases.manual.manuals import manuals
 from support.processes.waiting import can_be_told_to_end, wait_until
 
+pytestmark = pytest.mark.slow
+
 README = "README.md"
 manual = manuals(README)
 

@@ -8,6 +8,8 @@ from docs.support.pages import ENVIRONMENT
 from releases.manual.manuals import manuals
 from support.processes import forked
 
+pytestmark = pytest.mark.slow
+
 TESTING, DJANGO_GUIDE = "docs/howto/testing.md", "docs/howto/django.md"
 manual = manuals(TESTING, DJANGO_GUIDE)
 

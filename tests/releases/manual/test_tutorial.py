@@ -7,7 +7,7 @@ from docs.support.reader import reading
 from releases.manual.manuals import RELEASED
 from releases.manual.tutorial import follow
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.crash, pytest.mark.slow]
 
 FACTS = (
     "pending", "completed", "ord_1", "charge", "pack", '"ch_ord_1"', "Ship ord_2?", "Ship ord_3?", 'was="charge"',

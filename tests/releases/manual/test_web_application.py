@@ -11,6 +11,8 @@ from dura import DurableEngine
 from releases.manual.manuals import manuals
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 PAGE = "docs/howto/web-application.md"
 manual = manuals(PAGE)
 

@@ -25,6 +25,8 @@ from support.postgres.server import LocalServer
 from support.stores.old_store import RELEASE_1_3_0
 from support.stores.stores import Address, dump, files_beside, rows
 
+pytestmark = pytest.mark.slow
+
 FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", "2.0.0")), *RELEASES]
 
 NOT_SAFE = {

@@ -14,6 +14,8 @@ from dura import DurableEngine
 from releases.stores import history
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.slow
+
 CHARGE = '    paid = ctx.step("charge"'
 ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
 """Under 2.1.0-dev this step stored None. Today `emit` returns a bool."""

@@ -13,6 +13,8 @@ import dura
 from releases.stores import history
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = {
     "plain": 1,
     "step": 1,

@@ -17,6 +17,8 @@ from releases.stores.dumps import dump_file, restore
 from releases.stores.world import FIXTURES
 from support.postgres.server import LocalServer
 
+pytestmark = pytest.mark.slow
+
 GIVEN_UP = {
     # These failures are the newest, and displace others from the first ten.
     "Let each task without a `ctx` that waits for another task finish before you upgrade.": [

@@ -25,7 +25,7 @@ from support.postgres.server import LocalServer
 from support.stores.claims import claim
 from support.stores.stores import Address, dump, rows
 
-pytestmark = pytest.mark.usefixtures("shared_sessions")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shared_sessions")]
 
 ON_SERVERS = (RELEASES[0], "2.13.0", "3.0.0", "4.0.0")
 """The stores that CI finishes on PostgreSQL. It finishes the others there before a release."""

@@ -16,6 +16,8 @@ from releases.stores.stored_schemas import store_of
 from releases.stores.world import World
 from support.stores.stores import plain
 
+pytestmark = pytest.mark.slow
+
 STORED_JSON = {"value", "failure_reason", "meta"}
 """The migration may add keys to these texts."""
 

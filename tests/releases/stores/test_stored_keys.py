@@ -4,6 +4,8 @@ import pytest
 
 from releases.stores import stored_keys
 
+pytestmark = pytest.mark.slow
+
 BEFORE = {"format": 19, "keys": {"tasks.ending": [".reason", ".state"]}}
 
 

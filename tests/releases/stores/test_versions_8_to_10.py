@@ -17,6 +17,8 @@ from support.postgres.server import LocalServer
 from support.scenarios import conversations, stalled
 from support.stores.stores import Address, dump, rows
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=[8, 9, 10])
 def version(request: pytest.FixtureRequest) -> int:

@@ -15,7 +15,7 @@ from simulations.against_plain_python.generator import generate, source_of
 from simulations.against_plain_python.oracle import judge, report
 from simulations.against_plain_python.rules import Rule
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 
 def function(body: str, prefix: str = "") -> str:

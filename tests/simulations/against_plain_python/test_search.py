@@ -18,7 +18,7 @@ from support.postgres.server import LocalServer
 from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 QUICK_SEEDS: Final = (*range(100), 636270)
 SERVER_PROGRAMS: Final = 6

@@ -12,7 +12,7 @@ from simulations.alarms.oracle import HARMFUL, HARMLESS, UNDECIDED, judge, judge
 from simulations.alarms.simulation import Simulation, World
 from simulations.alarms.workloads import HOUR, MINUTE, Arrival, Job, first_day, generate
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 
 def world_of_200_tasks():

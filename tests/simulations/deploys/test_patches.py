@@ -22,7 +22,7 @@ from support.processes.sandboxes import sandbox_on
 from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.scenarios.kinds import task_of
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 QUICK_SEEDS: Final = (*range(45), 60, 228, 335)
 """The last ones have rare histories."""

@@ -18,6 +18,8 @@ from support.scenarios.kinds import both_kinds
 from support.stores.pools import hurry
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.crash
 @pytest.mark.session

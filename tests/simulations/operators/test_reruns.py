@@ -12,7 +12,7 @@ import pytest
 from simulations.operators.reruns import MISHAPS, judge, operate, source_of
 from support.runner.searching import batches
 
-pytestmark = [pytest.mark.search, pytest.mark.server]
+pytestmark = [pytest.mark.search, pytest.mark.server, pytest.mark.slow]
 
 SEEDS: Final = range(12)
 SERVER_SEEDS: Final = 4

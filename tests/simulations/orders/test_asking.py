@@ -18,7 +18,7 @@ from support.postgres.server import LocalServer
 from support.runner.searching import batches
 from support.stores.counts import Count
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 SEEDS: Final = 60
 SERVER_SEEDS: Final = 10

@@ -12,7 +12,7 @@ import pytest
 from simulations.orders.irreversible import HARMLESS, asks_before_undo, judge, operate, source_of
 from support.runner.searching import batches
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 SEEDS: Final = range(60)
 SUCCESSOR_SHIPS: Final = range(148, 149)

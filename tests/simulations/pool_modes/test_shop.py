@@ -10,8 +10,6 @@ from dura import AsyncContext, Context
 from simulations.pool_modes.catalog import DOCUMENTED, WAYS
 from simulations.pool_modes.running import APP, differences_in
 
-pytestmark = pytest.mark.core
-
 
 @pytest.mark.crash
 @pytest.mark.posix(reason="stops and kills workers with signals")

@@ -14,7 +14,7 @@ from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 from support.stores.stores import rounds, rows
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 _MOVES: Final = 200
 

@@ -12,7 +12,7 @@ from support.processes.scheduling import scheduled
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, NewStore, rounds, rows
 
-pytestmark = [pytest.mark.search, pytest.mark.server]
+pytestmark = [pytest.mark.search, pytest.mark.server, pytest.mark.slow]
 
 _MOVES = st.tuples(st.integers(0, 30), st.sampled_from(["look", "look", "restart", "pause", "resume"]))
 

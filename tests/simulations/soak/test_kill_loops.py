@@ -20,7 +20,7 @@ from support.runner.searching import ONE_SEED, SOAK
 from support.stores.counts import Count
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.search, pytest.mark.crash, pytest.mark.server]
+pytestmark = [pytest.mark.search, pytest.mark.crash, pytest.mark.server, pytest.mark.slow]
 
 ORDERS: Final = 10_000 if SOAK else 400
 SECONDS: Final = 60.0 if SOAK else 7.0

@@ -14,7 +14,7 @@ from support.processes.waiting import wait_until
 from support.runner.searching import SOAK
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.search, pytest.mark.crash]
+pytestmark = [pytest.mark.search, pytest.mark.crash, pytest.mark.slow]
 
 KILLS, MAILS_BETWEEN_KILLS = (11, 250) if SOAK else (2, 50)
 MAILS: Final = (KILLS + 1) * MAILS_BETWEEN_KILLS

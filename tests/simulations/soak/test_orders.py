@@ -17,7 +17,7 @@ from support.processes.waiting import wait_until
 from support.runner.searching import ONE_SEED, SOAK
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.search, pytest.mark.crash]
+pytestmark = [pytest.mark.search, pytest.mark.crash, pytest.mark.slow]
 
 SECONDS: Final = 60.0 if SOAK else 5.0
 """How long they are killed."""

@@ -12,7 +12,7 @@ import pytest
 from simulations.workflows.bodies import judge, operate, source_of
 from support.runner.searching import batches
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 SEEDS: Final = range(40)
 RIGHT: Final = {"stopped", "spared", "replayed"}

@@ -11,6 +11,8 @@ from simulations.orders import asking, irreversible
 from support.processes.sandboxes import sandbox_on
 from support.stores.pools import seen
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def sandbox(server):

@@ -12,7 +12,7 @@ from simulations.workflows.generator import generate
 from simulations.workflows.ledger import Entry
 from simulations.workflows.oracle import judge
 
-pytestmark = [pytest.mark.core, pytest.mark.search]
+pytestmark = pytest.mark.search
 
 
 def rules_broken_by(story: str, job: str = "job") -> set[str]:

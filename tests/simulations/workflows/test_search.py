@@ -25,7 +25,7 @@ from support.runner.searching import CHOSEN_SEEDS, usual_or_new
 from support.stores.counts import Count
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.search, pytest.mark.crash]
+pytestmark = [pytest.mark.search, pytest.mark.crash, pytest.mark.slow]
 
 BATCH: Final = 50
 """How many programs run at the same time."""

@@ -30,6 +30,7 @@ from support.stores.stores import Address, rounds, rows
 # So does psycopg. And Python only reports an interrupt that comes while a connection of psycopg is freed.
 pytestmark = [
     pytest.mark.search,
+    pytest.mark.slow,
     pytest.mark.filterwarnings(
         "ignore:unclosed database:ResourceWarning",
         "ignore:.*psycopg.*deleted while still open:ResourceWarning",

@@ -15,7 +15,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, commits, lock_out, plain, queueing, rows
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 SLEEPER = {"name": "job", "params": None, "available_after": timedelta(seconds=1)}
 

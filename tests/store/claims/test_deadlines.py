@@ -9,7 +9,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, rows
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 BACKOFF = RetryStrategy(kind="fixed", base_seconds=30, jitter_factor=0)
 

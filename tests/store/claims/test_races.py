@@ -15,7 +15,7 @@ from store.claims.claimers import drain, spawn_once
 from support.processes.threads import together
 from support.stores.stores import Address, rounds, rows
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 @pytest.fixture(params=[64, 1], ids=["in batches", "each alone"])

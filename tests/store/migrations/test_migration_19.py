@@ -25,7 +25,7 @@ from releases.stores.stored_schemas import schema_after_opening
 from store.migrations.old_rows import EARLIER, LATER, NOW, add_task, insert, upgrade, upgraded
 from support.stores.stores import Address, dump, plain, rows
 
-pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
+pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.usefixtures("shared_sessions")]
 
 NEVER = "9999-12-31T23:59:59.999999+00:00"
 

@@ -12,7 +12,7 @@ from releases.stores.dumps import restore
 from store.migrations.old_rows import EARLIER, LATER, add_task, insert, upgrade, upgraded
 from support.stores.stores import Address, rows
 
-pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
+pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.usefixtures("shared_sessions")]
 
 
 @pytest.fixture(autouse=True)

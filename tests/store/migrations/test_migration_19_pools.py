@@ -20,7 +20,7 @@ from releases.stores.dumps import restore
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain, rows
 
-pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
+pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.usefixtures("shared_sessions")]
 
 EARLIER = "2026-03-01T00:00:00.000000+00:00"
 

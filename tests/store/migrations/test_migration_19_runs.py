@@ -11,7 +11,7 @@ from releases.stores.dumps import restore
 from store.migrations.old_rows import EARLIER, add_task, insert, upgrade, upgraded
 from support.stores.stores import Address, plain, rows
 
-pytestmark = [pytest.mark.server, pytest.mark.usefixtures("shared_sessions")]
+pytestmark = [pytest.mark.server, pytest.mark.slow, pytest.mark.usefixtures("shared_sessions")]
 
 GIVE_UP = {"classes": ["shop:Declined", "dura.errors:GiveUp", "builtins:Exception"]}
 BUG = {"classes": ["builtins:KeyError"]}

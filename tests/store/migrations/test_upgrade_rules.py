@@ -18,7 +18,7 @@ from support.processes.waiting import ask_to_stop, wait_until
 from support.stores.next_release import ADD_COLOUR, NEXT, NextRelease, watching_stages
 from support.stores.stores import dump, files_beside, rows
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 SHOP = """
 import pathlib, time

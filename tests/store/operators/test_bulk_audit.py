@@ -17,7 +17,7 @@ from support.stores.audit import audit_by_key
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 CANCEL_ALL = """
 import sys

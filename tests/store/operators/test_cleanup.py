@@ -16,7 +16,7 @@ from support.stores.claims import at_once, claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain, rounds, rows, trace
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 
 def count(path: Address, table: str) -> int:

@@ -12,7 +12,7 @@ from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 from support.stores.stores import Address, rows
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 class Play:

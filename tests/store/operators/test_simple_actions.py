@@ -19,7 +19,7 @@ from support.stores.claims import claim, started
 from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump, rows
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 BACKOFF = RetryStrategy(kind="fixed", base_seconds=100, jitter_factor=0)
 

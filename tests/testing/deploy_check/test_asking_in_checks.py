@@ -128,6 +128,7 @@ def test_in_immediate_mode_a_task_asks_at_once_and_follows_the_answer(sandbox, d
         handle.result()
 
 
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("bug", ["between", "step"])
 def test_check_replay_stops_at_the_question_and_goes_on_after_it(sandbox, done, kind, bug):

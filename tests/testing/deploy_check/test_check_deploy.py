@@ -211,6 +211,7 @@ def work_of(function):
     return work
 
 
+@pytest.mark.slow
 @pytest.mark.sqlite
 @pytest.mark.parametrize("steps", [("check", "store"), ("check", "save")])
 def test_the_work_for_a_changed_loop_grows_linearly_with_its_rounds(sandbox, app, steps):

@@ -60,6 +60,7 @@ def test_a_given_result_keeps_its_type_in_check_replay(sandbox, order, done, opt
     assert done == [Receipt("r1", ["changed by the function"])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("autospec", [None, True])
 @pytest.mark.parametrize("options", [{}, {"return_value": Receipt("r1", [])}])
 def test_an_async_mock_is_awaited_once(sandbox, app, done, options, autospec):

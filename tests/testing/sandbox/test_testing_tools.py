@@ -9,6 +9,8 @@ import pytest
 
 from support.processes import forked
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("imported", "options"),

@@ -13,7 +13,7 @@ from support.stores.stores import Address, rows
 from tui.support.button import LIT
 from tui.support.harness import ask, go_to, running, says, text
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 FIELDS = {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}}
 SENDS, GOES_ON = f"{LIT}Answer", "enter, then"

@@ -11,7 +11,7 @@ from dura_tui.follow_task import TIMED_OUT, watch
 from support.scenarios.chats import Chat, chatted, publish, publisher
 from tui.support.harness import go_to, running, says, text, tick, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 async def test_a_message_is_sent_with_one_key_and_its_answer_appears(engine, path, clock) -> None:

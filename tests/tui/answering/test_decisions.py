@@ -13,7 +13,7 @@ from tui.support.button import LIT
 from tui.support.clicking import click
 from tui.support.harness import ask, in_dialog, running, says, text
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @dataclass

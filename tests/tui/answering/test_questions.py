@@ -23,7 +23,7 @@ from support.stores.stores import Address, rows
 from tui.support.button import LIT
 from tui.support.harness import Screen, go_to, gone, monitor, running, says, table, text, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

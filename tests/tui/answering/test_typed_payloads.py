@@ -14,7 +14,7 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import rows
 from tui.support.harness import Screen, go_to, gone, in_dialog, running, says, table, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -22,6 +22,8 @@ from dura_tui.first_read import OVERVIEW
 from support.processes.waiting import wait_until
 from tui.command.demo_tasks import tasks
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def demo() -> Iterator[DemoStore]:

@@ -12,6 +12,8 @@ from dura_tui.demo.store import DemoStore
 from support.processes.waiting import wait_until
 from tui.command.demo_tasks import tasks
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def demo() -> Iterator[DemoStore]:

@@ -19,6 +19,8 @@ from support.processes.waiting import wait_until
 from support.stores.stores import rows
 from tui.support.far_end import Terminal
 
+pytestmark = pytest.mark.slow
+
 
 class Complaints(logging.Handler):
     """Keeps what the feeder logs."""

@@ -188,6 +188,7 @@ def test_the_version_is_that_of_the_distribution() -> None:
     assert run("--version").stdout == f"dura-tui {version('dura-tui')}\n"
 
 
+@pytest.mark.slow
 def test_the_demo_says_where_its_store_was_and_removes_it() -> None:
     done = run("--demo", "--once")
     assert done.returncode == 0, done.stderr

@@ -22,7 +22,7 @@ from support.stores.stores import Address, dump
 from tui.support.button import LIT
 from tui.support.harness import Screen, go_to, monitor, running, says, table, text, until, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 WIDE = (200, 50)
 

@@ -21,7 +21,7 @@ from support.stores.stores import Address, plain, rows
 from tui.support.far_end import Terminal
 from tui.support.harness import Screen, fill, go_to, monitor, running, says, table, text, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 STORES = 1
 """The line of the screen that names the stores."""

@@ -8,7 +8,7 @@ from support.stores.stores import dump
 from tui.support.clicking import click
 from tui.support.harness import fill, go_to, in_dialog, monitor, running, says, table, unbroken, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("key", ["colon", "ctrl+p"])

@@ -39,7 +39,7 @@ from tui.support.harness import (
     view,
 )
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 kept = filtering.kept
 

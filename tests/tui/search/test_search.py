@@ -26,6 +26,8 @@ from tui.support.harness import (
     view,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def keys(engine: DurableEngine) -> None:

@@ -83,6 +83,7 @@ def test_every_state_stands_out_from_the_background(theme: str) -> None:
         assert (light + 0.05) / (dark + 0.05) >= 4.0, state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("theme", THEMES)
 async def test_selected_rows_have_contrast_and_errors_have_the_red_of_the_theme(
     path: Address, engine: DurableEngine, clock: ManualClock, theme: str
@@ -136,6 +137,7 @@ async def test_a_key_goes_through_the_themes(
         assert palettes == [palette for _, palette in OURS.values()]
 
 
+@pytest.mark.slow
 def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Address) -> None:
     engine = DurableEngine(path)
     fill(engine)

@@ -29,6 +29,8 @@ from tui.support.fixed_store import NOW, SHOWN_PATH, Fixed, make, make_company
 from tui.support.harness import Screen, table, until
 from tui.support.settling import settled, skipping_frames
 
+pytestmark = pytest.mark.slow
+
 PICTURES: Final = Path(__file__).parent / "pictures"
 SIZES: Final = ((80, 24), (200, 50))
 THEMES: Final = ("dura-dark", "dura-light", "dura-safe-dark")

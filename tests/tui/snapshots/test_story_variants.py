@@ -5,6 +5,8 @@ import pytest
 from tui.snapshots.story import on_dura, on_engine
 from tui.snapshots.story_viewer import watch_story
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("program", "size"),

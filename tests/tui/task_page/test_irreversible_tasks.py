@@ -9,7 +9,7 @@ from support.stores.stores import Address
 from tui.support.button import LIT
 from tui.support.harness import go_to, in_dialog, running, says
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def parcel_of(orders: Orders, *, is_lost: bool) -> str:

@@ -17,7 +17,7 @@ from support.stores.stores import Address
 from tui.support.drawn_rows import bars
 from tui.support.harness import Screen, caught_up, go_to, open_task, running, says, table, text
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 async def put_cursor(pilot: Screen, words: str) -> None:

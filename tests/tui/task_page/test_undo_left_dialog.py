@@ -6,7 +6,7 @@ from dura import Dura
 from support.scenarios.left_undo import order_with_undo_left
 from tui.support.harness import go_to, running, says
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("place", ["problem", "task", "failures"])

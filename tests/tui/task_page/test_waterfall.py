@@ -13,7 +13,7 @@ from support.stores.claims import claim
 from tui.support.drawn_rows import bars, detail_of, label
 from tui.support.harness import caught_up, monitor, running, says, table, text, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def rows_of(engine, clock, task_id):

@@ -8,7 +8,7 @@ from monitor.lists import running_shop
 from tui.support.button import LIT
 from tui.support.harness import gone, running, says, text, unbroken
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 shop = running_shop.shop
 

@@ -20,7 +20,7 @@ from tui.support.harness import caught_up, running, says, text, until
 from tui.support.keyboard import Keyboard
 from tui.support.office import has_dialog
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 IGNORED = "Keys were ignored"
 MOVES = ["", "", "", "j", "j j", "down", "down", "down down", "j down", "down down k"]

@@ -6,7 +6,7 @@ from dura_tui.dialogs.dialog import Box, Dialog
 from support.stores.claims import claim
 from tui.support.harness import ask, fail_in_step, fill, go_to, monitor, open_task, running, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 async def test_a_request_for_data_is_ignored_while_the_monitor_closes(path, engine, clock, monkeypatch):

@@ -1,5 +1,6 @@
 """Only the cells that differ are written to the terminal."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from rich.cells import cell_len
@@ -13,6 +14,8 @@ from textual.strip import Strip
 
 from dura_tui.terminal.diff_output import Picture
 from tui.support.far_end import Shown
+
+pytestmark = pytest.mark.slow
 
 COLUMNS, LINES = 12, 3
 STYLES = [Style(), Style(color="red"), Style(bold=True, bgcolor="#102030"), Style(reverse=True)]

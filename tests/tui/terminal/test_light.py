@@ -17,7 +17,7 @@ from support.stores.stores import Address
 from tui.support.far_end import Terminal
 from tui.support.harness import fill, go_to, is_in_front, monitor, running, table, text, tick
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 LOOKS = 12
 

@@ -18,7 +18,7 @@ from tui.support.far_end import Terminal
 if sys.platform == "win32":
     pytest.skip("Windows has neither the pseudo-terminals nor the signals of POSIX", allow_module_level=True)
 
-pytestmark = [pytest.mark.crash, pytest.mark.sqlite]
+pytestmark = [pytest.mark.crash, pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -26,6 +26,8 @@ from support.processes.waiting import wait_until
 from support.stores.stores import Address
 from tui.support.far_end import Terminal
 
+pytestmark = pytest.mark.slow
+
 
 def test_an_app_writes_updates_with_the_method_that_drawing_replaces() -> None:
     assert list(inspect.signature(App._display).parameters) == ["self", "screen", "renderable"]

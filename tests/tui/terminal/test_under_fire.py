@@ -21,6 +21,7 @@ from tui.support.tmux import FOUND, Tmux
 
 pytestmark = [
     pytest.mark.crash,
+    pytest.mark.slow,
     pytest.mark.posix(reason="tmux does not run on Windows"),
     pytest.mark.skipif(FOUND is None, reason="tmux is not installed: no real terminal to drive"),
 ]

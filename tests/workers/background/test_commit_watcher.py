@@ -79,6 +79,7 @@ sys.exit(0)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wait", "said"),
     [

@@ -7,6 +7,8 @@ import pytest
 
 from support.stores.stores import Address, rows
 
+pytestmark = pytest.mark.slow
+
 _PROGRAM = """
 import os, sys
 from dura import DurableEngine, process_task

@@ -9,7 +9,7 @@ import pytest
 
 from dura.base.runtime.locks import LATE_PATCH
 
-pytestmark = pytest.mark.posix(reason="the tests install gevent only there")
+pytestmark = [pytest.mark.slow, pytest.mark.posix(reason="the tests install gevent only there")]
 
 SHOP = """
 import asyncio, os, signal, threading, time

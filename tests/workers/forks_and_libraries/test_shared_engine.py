@@ -11,7 +11,7 @@ import pytest
 
 from dura import Dura
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 PROGRAM = """
 import json, os, signal, threading

@@ -15,6 +15,8 @@ from support.processes.waiting import (
     wait_until,
 )
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import logging
 from dura import Dura

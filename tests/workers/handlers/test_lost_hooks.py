@@ -1,5 +1,7 @@
 """A pool warns of the hooks that its supervised processes do not have."""
 
+import pytest
+
 from support.processes.waiting import ask_to_stop
 
 PROGRAM = """
@@ -29,6 +31,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_hook_of_the_main_block_gives_one_warning_and_the_pool_runs(start, tmp_path):
     (tmp_path / "shop.py").write_text(PROGRAM)
     program = start("shop.py")

@@ -7,6 +7,8 @@ import pytest
 from dura import Dura, DurableEngine, Every
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 _SHOP = """
 import asyncio, os, time
 from pathlib import Path

@@ -23,6 +23,8 @@ from support.processes.waiting import (
 )
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.slow
+
 HANGING = ["to_thread", "own_executor", "shared_executor", "process_executor", "joined_thread"]
 GIVEN_BACK = [("pending", 1)]
 

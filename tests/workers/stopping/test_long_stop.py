@@ -51,7 +51,7 @@ if __name__ == "__main__":
 
 _REPORT = r"wait up to (600|5\d\d) s for .*\. A second Ctrl-C or SIGTERM stops them at once"
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

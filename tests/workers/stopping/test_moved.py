@@ -11,6 +11,8 @@ from dura.db.tables.moved_marker import Mark, mark_of, set_mark
 from support.processes import forked
 from support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import sys
 from dura import Dura

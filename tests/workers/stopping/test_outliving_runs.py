@@ -15,6 +15,8 @@ from dura import DurableEngine
 from support.processes import forked
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     "names",

@@ -13,7 +13,7 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 NEWER = schema_version.VERSION + 1
 

@@ -27,6 +27,8 @@ from support.processes.waiting import (
     wait_until,
 )
 
+pytestmark = pytest.mark.slow
+
 SHOP = """
 import os, pathlib, time
 from dura import Dura

@@ -35,6 +35,8 @@ from workers.handlers.options import options_of
 from workers.handlers.pool_program import HANDLERS, WithoutLock, pid
 from workers.handlers.program import Ledger
 
+pytestmark = pytest.mark.slow
+
 KILLED_IN_WORDS = "has ended with exit code 1" if sys.platform == "win32" else "was ended by SIGKILL"
 
 

@@ -13,7 +13,7 @@ from support.processes.waiting import INTERRUPTED, OWN_CONSOLE, press_ctrl_c, wa
 from support.stores.stores import Address, files_beside, plain
 from workers.forks_and_libraries.forking_runs import PROGRAM, run
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.crash, pytest.mark.slow]
 
 forks = pytest.mark.posix(reason="Windows has no fork")
 

@@ -14,6 +14,8 @@ from support.stores.counts import Count
 from support.stores.stores import Address, files_beside, rounds, rows
 from workers.supervisor.storm import Ending, come_and_go, storm
 
+pytestmark = pytest.mark.slow
+
 PROCESSES = 4
 
 

@@ -20,7 +20,7 @@ from support.processes.waiting import (
 from support.stores.stores import Address, plain
 from workers.handlers.program import POOL_PROGRAM, Ledger, Program
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.crash, pytest.mark.slow]
 
 THREADS_OR_PROCESSES = pytest.mark.parametrize("processes", [1, 2])
 

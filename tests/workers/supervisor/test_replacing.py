@@ -31,6 +31,8 @@ from support.stores.pools import hurry
 from support.stores.stores import rows
 from workers.handlers.program import exists
 
+pytestmark = pytest.mark.slow
+
 not_on_macos = pytest.mark.skipif(sys.platform == "darwin", reason="macOS has neither /proc nor jobs")
 
 AT_ONCE = RetryStrategy(kind="fixed", base_seconds=0)

@@ -20,6 +20,7 @@ from workers.handlers.program import Ledger, Program, exists
 
 pytestmark = [
     pytest.mark.sqlite,
+    pytest.mark.slow,
     pytest.mark.skipif(sys.platform == "darwin", reason="macOS has neither /proc nor jobs"),
 ]
 

@@ -30,7 +30,7 @@ from dura.testing import UnsafeDeploy, check_deploy
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 
 class Shop:

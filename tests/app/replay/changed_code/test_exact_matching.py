@@ -89,6 +89,7 @@ def test_a_new_field_with_a_default_changes_nothing(sandbox, done, way):
     assert (handle.status(), done) == ("completed", [5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_a_changed_amount_waits_for_corrected_code(sandbox, done, way, caplog):
     handle = begin(sandbox, done, way, paying(5))

@@ -12,8 +12,6 @@ from app.stored import stored
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, RetryStrategy, TaskFailed
 from dura.app.replay.spawn_matching import match_items
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def mail(app, done):

@@ -13,7 +13,7 @@ from dura import AsyncContext, Context, RetryAfter, Step
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
-pytestmark = pytest.mark.posix(reason="Windows has no fork")
+pytestmark = [pytest.mark.slow, pytest.mark.posix(reason="Windows has no fork")]
 
 PLACES = ["step", "async step", "between steps", "no context"]
 

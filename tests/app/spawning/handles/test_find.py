@@ -12,7 +12,7 @@ from dura import AsyncContext, Context, Dura, FullTaskInfo, GiveUp, InvalidValue
 from dura.store.queries import find_tasks, task_info
 from dura.testing import Sandbox
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 ODD = ["ann", "Ann", "ann lee", "ann ", "*", "a%", "a_n", "a.b", "$[0]", "a=b", '"', '"ann', "\\", "'", "?",
        "é", "e\u0301", "\\u00e9", "😀", "\n", "\x7f", "ann\0", "ann\0x", "7", "07", "null", '","user":"ann']  # fmt: skip

@@ -62,6 +62,7 @@ class Part:
 Statement = Call | Part | Literal["sleep", "fail the attempt", "wait for the children"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", batches(range(12), range(12, 24)))
 def test_committed_spawns_and_messages_happen_exactly_once(
     seeds: range, server: LocalServer | None, count: Count, caplog: pytest.LogCaptureFixture

@@ -28,8 +28,6 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import own_connection, rows
 
-pytestmark = pytest.mark.core
-
 KEY = 'sync:"ü" 7'
 UNFINISHED = "SELECT task_id FROM tasks WHERE terminal_at IS NULL"
 

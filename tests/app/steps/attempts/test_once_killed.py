@@ -11,6 +11,8 @@ from support.processes import forked
 from support.scenarios.kinds import both_kinds
 from support.stores.stores import Address
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("charge_once.py")
 
 EXPECTED = {

@@ -21,7 +21,7 @@ from support.processes.interrupting import Interrupted
 from support.runner.searching import SOAK
 from support.stores.stores import driver_of
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 AnyTask = Task[..., ..., Any]
 MakeTask = Callable[..., AnyTask]

@@ -28,7 +28,7 @@ from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 from support.stores.pools import hurry
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 SHIP = Step("ship", irreversible=True, attempts=2)
 

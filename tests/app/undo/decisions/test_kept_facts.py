@@ -11,7 +11,7 @@ from dura import AsyncContext, Context, Dura, GiveUp, Step, StepFailed
 from support.processes.waiting import wait_until
 from support.scenarios.kinds import both_kinds, task_of
 
-pytestmark = [pytest.mark.core, pytest.mark.server]
+pytestmark = pytest.mark.server
 
 SHIP = Step("ship", irreversible=True)
 

@@ -15,8 +15,6 @@ from dura.monitor.task.explain import advice
 from dura.records import Want
 from support.stores.pools import seen
 
-pytestmark = pytest.mark.core
-
 SHIP = Step("ship", irreversible=True)
 
 

@@ -23,7 +23,7 @@ from support.stores.clocks import ManualClock
 from support.stores.counts import Count
 from tui.support.harness import fill, monitor, running, says
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 DRIVEN: Final = sorted({"5", Random(SOAK_SEED).choice(VIEWS)}) if SOAK else ["5"]
 """The views that are driven; each round of a soak draws one more. tests/tui/actions/confirming/test_read_only.py tries the actions on all of them."""

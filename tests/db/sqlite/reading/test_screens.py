@@ -18,6 +18,8 @@ from tui.support.filtering import names, type_filter
 from tui.support.harness import gone, monitor, running, says, table, text, tick, until, view
 from tui.support.stored import look
 
+pytestmark = pytest.mark.slow
+
 # Fixtures of the shared tests.
 still = scenes.still
 kept = filtering.kept

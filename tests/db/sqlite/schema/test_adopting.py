@@ -168,6 +168,7 @@ def test_of_several_that_adopt_at_once_one_does(path: Path) -> None:
     assert rows(path, "SELECT count(*) FROM tasks") == [(4,)]
 
 
+@pytest.mark.slow
 def test_every_name_that_a_store_needs_is_refused_whatever_has_it(tmp_path: Path) -> None:
     with closing(DurableEngine(tmp_path / "model.db")):
         names = [

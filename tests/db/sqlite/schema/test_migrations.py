@@ -25,6 +25,8 @@ from support.stores.next_release import NEXT, NextRelease
 from support.stores.old_store import RELEASE_1_3_0
 from support.stores.stores import dump, plain, rows
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = """
 -- A column with a CHECK, a table, an index and a trigger, and a change of what is there.
 ALTER TABLE tasks ADD COLUMN colour TEXT NOT NULL DEFAULT 'grey' CHECK (colour != '');

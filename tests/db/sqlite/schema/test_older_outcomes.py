@@ -27,6 +27,7 @@ def finished_steps(path: Path, clock: ManualClock) -> list[object]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["store-2.0.0", "store-2.1.0-dev"])
 def test_outcomes_look_the_same_before_and_after_the_upgrade(
     path: Path, clock: ManualClock, store: str

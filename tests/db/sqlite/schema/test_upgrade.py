@@ -23,8 +23,6 @@ from support.stores.clocks import ManualClock
 from support.stores.old_store import RELEASE_1_3_0, runs_of, task_of
 from support.stores.stores import plain, rows
 
-pytestmark = pytest.mark.core
-
 UPGRADED = "upgraded the store from dura 1.3.0"
 
 

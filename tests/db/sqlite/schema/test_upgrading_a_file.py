@@ -21,6 +21,8 @@ from support.processes.waiting import wait_until, with_own_disks
 from support.stores.next_release import ADD_COLOUR, NextRelease, watching_stages
 from support.stores.stores import dump, files_beside, plain, rows
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = """
 PRAGMA cache_size=1;
 UPDATE tasks SET params = '"changed"';

@@ -16,6 +16,7 @@ from dura.db.sqlite.schema import open_store
 from support.processes.waiting import with_own_disks
 
 
+@pytest.mark.slow
 def test_every_kind_of_cleanup_works_on_a_full_disk(tmp_path: Path) -> None:
     with_own_disks(Path(__file__).with_name("filled_disk.py"), tmp_path, within=120)
 

@@ -265,6 +265,7 @@ def test_the_advice_about_a_large_log_works_without_a_pool_and_with_a_reader(
             assert "write-ahead log that has grown" not in status()
 
 
+@pytest.mark.slow
 def test_idle_worker_processes_shrink_the_log(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(
         "from dura import Dura\napp = Dura('shop.db')\n@app.task\ndef tidy(): pass\n"

@@ -26,7 +26,7 @@ from support.stores.counts import Count
 from support.stores.old_store import RELEASE_1_3_0
 from support.stores.stores import plain, rows
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 # Fixtures of the shared tests.
 

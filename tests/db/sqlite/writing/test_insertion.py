@@ -108,6 +108,7 @@ engine.close()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["tasks", "results"])
 @pytest.mark.posix(reason="reads the memory in use from /proc")
 def test_long_values_do_not_stay_in_memory_with_their_statement(path: Path, what: str) -> None:

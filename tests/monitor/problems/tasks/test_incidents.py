@@ -20,6 +20,8 @@ from support.runner.searching import SOAK
 from support.stores.pools import hurry
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.slow
+
 shop = running_shop.shop
 
 ROUNDS = 10 if SOAK else 2

@@ -13,6 +13,8 @@ from dura.workers.background.periodic_jobs import Recorder
 from support.processes.sandboxes import sandbox_on
 from support.stores.pools import seen
 
+pytestmark = pytest.mark.slow
+
 
 class Site:
     def __init__(self, sandbox):

@@ -12,6 +12,8 @@ from dura.workers.background.periodic_jobs import Recorder
 from support.processes.sandboxes import sandbox_on
 from support.stores.pools import seen
 
+pytestmark = pytest.mark.slow
+
 HOUR, DAY = 3_600, 86_400
 
 

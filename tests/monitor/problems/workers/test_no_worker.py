@@ -16,8 +16,6 @@ from support.stores.claims import claim
 from support.stores.clocks import ManualClock
 from support.stores.pools import seen
 
-pytestmark = pytest.mark.core
-
 
 def register(engine: DurableEngine, worker: str, *queues: str, task: str = "job") -> Registration:
     """A pool without a lock, which is dead once it has been silent for long enough."""

@@ -15,7 +15,7 @@ from releases.manual.manuals import manuals
 from support.processes.waiting import wait_until
 from support.stores.stores import Address
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 manual = manuals("examples/chat/")
 

@@ -17,6 +17,8 @@ from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import rows
 
+pytestmark = pytest.mark.slow
+
 manual = manuals("examples/django_site/")
 
 

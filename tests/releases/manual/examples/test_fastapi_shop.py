@@ -9,6 +9,8 @@ from docs.support.pytest_runs import run_pytest
 from dura import DurableEngine
 from releases.manual.manuals import manuals
 
+pytestmark = pytest.mark.slow
+
 manual = manuals("examples/fastapi_shop/")
 
 

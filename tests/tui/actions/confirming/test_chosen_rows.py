@@ -13,7 +13,7 @@ from support.stores.stores import rows
 from tui.support.harness import in_dialog, running, table, text, type_over
 from tui.support.office import WAIT, Office, confirm, has_dialog, refresh
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.search, pytest.mark.slow]
 
 SLEEPING, TASKS, EVENTS = "458"
 TASK = re.compile(r"n\d{3}")

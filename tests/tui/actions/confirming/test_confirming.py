@@ -34,7 +34,7 @@ from tui.support.harness import (
 )
 from tui.support.stored import audit, run_of
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 REFUND = "Refund 1200 EUR for order A-101?"
 

@@ -22,6 +22,8 @@ from tui.support.harness import (
     until,
 )
 
+pytestmark = pytest.mark.slow
+
 OPENED = {
     "answer": "Refund it?", "emit": "Wakes   ", "requeue": "keeping the finished", "set": "as JSON",
     "spawn": "Type the name", "rerun": "Parameters", "send": "Yours is kept", "set-result": "Result, as JSON",

@@ -9,7 +9,7 @@ from tui.support.harness import EVENT, fill, go_to, open_task, running, says, te
 from tui.support.office import confirm
 from tui.support.stored import run_of
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 PLACES = {
     "emit": ["sleeping", "tasks", "events", "approvals", "page"],

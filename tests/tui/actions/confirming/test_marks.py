@@ -29,7 +29,7 @@ from tui.support.harness import (
 )
 from tui.support.stored import audit, run_of
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

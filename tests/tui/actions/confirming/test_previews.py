@@ -32,6 +32,8 @@ from tui.support.harness import (
 )
 from tui.support.settling import LONGEST
 
+pytestmark = pytest.mark.slow
+
 REFUNDED = "will retry 'ship' and continue from there, although step 'refund' already ran after its failure."
 
 

@@ -19,7 +19,7 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address, dump
 from tui.support.harness import Screen, Shop, fill, go_to, monitor, running, says, table, text, until, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -31,8 +31,6 @@ from tui.support.keyboard import keys_in
 from tui.support.settling import LONGEST
 from tui.support.stored import audit, run_of
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def shop(engine: DurableEngine) -> Shop:

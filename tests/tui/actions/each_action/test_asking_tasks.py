@@ -10,6 +10,8 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, go_to, in_dialog, monitor, running, says, text, unbroken, until
 
+pytestmark = pytest.mark.slow
+
 TYPO = NameError("name 'numbr' is not defined")
 
 

@@ -377,6 +377,7 @@ async def test_the_latest_error_of_a_group_is_shown_below_the_list(
         await until(pilot, lambda: len(re.findall("✗ failed +ValueError: boom", text(pilot))) == 1)
 
 
+@pytest.mark.slow
 async def test_a_group_repeats_steps_only_once_their_number_was_typed(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:

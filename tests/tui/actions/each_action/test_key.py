@@ -16,7 +16,7 @@ from tui.support.button import LIT
 from tui.support.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until
 from tui.support.stored import audit, run_of
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from support.stores.registered import registered
 from support.stores.stores import Address, rows
 from tui.support.harness import go_to, running, says, text
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def tasks(path: Address) -> list[object]:

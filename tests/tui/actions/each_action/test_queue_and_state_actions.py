@@ -14,7 +14,7 @@ from tui.support.button import LIT
 from tui.support.harness import Screen, fill, go_to, gone, running, says, table, text, type_over, until
 from tui.support.stored import audit
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 @pytest.fixture

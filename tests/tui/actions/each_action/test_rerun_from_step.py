@@ -8,7 +8,7 @@ from dura.monitor.task.steps import step_key
 from support.stores.claims import claim
 from tui.support.harness import caught_up, in_dialog, open_task, running, says, table, text
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 async def test_the_selected_step_is_the_first_that_runs_again(path, engine, clock):

@@ -27,7 +27,7 @@ from tui.support.harness import (
 )
 from tui.support.stored import audit
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 HOUR = timedelta(hours=1)
 

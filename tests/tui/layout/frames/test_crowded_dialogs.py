@@ -9,7 +9,7 @@ from dura.monitor.task.steps import step_key
 from support.stores.claims import claim
 from tui.support.harness import ask, caught_up, gone, in_dialog, open_task, running, says, table, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 REJECTED = "550 5.1.1 <accounts@{}.example>: Recipient address rejected: user unknown in the table"
 

@@ -7,7 +7,7 @@ import pytest
 from dura_tui.settings.view_registry import VIEW_SPECS
 from tui.support.harness import Screen, caught_up, fill, gone, running, says, table, text, until, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 FRAMED = (120, 35)
 

@@ -28,7 +28,7 @@ from tui.support.harness import (
     view,
 )
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def below(pilot: Screen) -> str:

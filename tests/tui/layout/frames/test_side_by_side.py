@@ -13,7 +13,7 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, fill, go_to, monitor, running, says, table, text, until, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 WIDE = (160, 15)
 """So low that every list of several tasks is a long one."""

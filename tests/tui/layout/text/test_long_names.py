@@ -13,7 +13,7 @@ from support.processes.scheduling import scheduled
 from tui.support.company import EVENTS, NAMES, QUEUES, fill_company
 from tui.support.harness import caught_up, monitor, running, table, text, tick
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def drawn_rows(shown):

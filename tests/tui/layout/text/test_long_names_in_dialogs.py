@@ -35,7 +35,7 @@ from tui.support.harness import (
     until,
 )
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 SIZES = [(80, 24), (200, 50)]
 USUAL_WIDTH = 76

@@ -12,7 +12,7 @@ from support.stores.stores import Address
 from tui.support.button import LIT
 from tui.support.harness import go_to, monitor, running, says, table, text, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 EVIL = "[b]x[/] [/no]\x1b[2J"
 SEEN = "[b]x[/] [/no]\\x1b[2J"

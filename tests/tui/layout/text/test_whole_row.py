@@ -10,7 +10,7 @@ from support.stores.claims import claim
 from tui.support.company import fill_company
 from tui.support.harness import monitor, running, table, text
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 EVENT = "qc-passed:https://cdn.example/hls/the_long_winter/season_one/{}/master_playlist.m3u8"
 

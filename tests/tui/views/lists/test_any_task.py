@@ -63,7 +63,7 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address, plain
 from tui.support.harness import go_to, monitor, running, table, text, until
 
-pytestmark = [pytest.mark.search, pytest.mark.sqlite]
+pytestmark = [pytest.mark.search, pytest.mark.sqlite, pytest.mark.slow]
 
 FEW: Final[Any] = {
     "deadline": None,

@@ -16,6 +16,8 @@ from tui.snapshots.scenes import wait
 from tui.support.harness import ask, monitor, rows_shown, running, says, table, text, view
 from tui.support.office import confirm, refresh
 
+pytestmark = pytest.mark.slow
+
 
 def listed(pilot) -> list[str]:
     """The lines below the list's header, without the cursor, the bars and the gaps."""

@@ -30,7 +30,7 @@ from tui.support.harness import (
     until,
 )
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 FIXTURE = Path(__file__).parents[3] / "fixtures" / "store-1.3.0.db"
 

@@ -17,7 +17,7 @@ from support.stores.dead_pools import kill_pool_during_load
 from support.stores.stores import Address, rows
 from tui.support.harness import go_to, gone, monitor, running, says, table, text, tick, until
 
-pytestmark = [pytest.mark.sqlite, pytest.mark.windows]
+pytestmark = [pytest.mark.sqlite, pytest.mark.windows, pytest.mark.slow]
 
 
 def dead_worker() -> str:

@@ -12,7 +12,7 @@ from support.stores.series import HOUR, bad_deploys, living_pool, period, record
 from support.stores.stores import Address
 from tui.support.harness import Screen, caught_up, monitor, running, says, text, unbroken, until, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 async def open_history(pilot: Screen, name: str = "mail") -> None:

@@ -12,7 +12,7 @@ from support.stores.claims import started
 from tui.support.company import CREDIT_NOTE, INVOICE, KEYS, REFUND
 from tui.support.harness import caught_up, running, says, table, text, until, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def fail(engine, name, error):

@@ -13,7 +13,7 @@ from support.stores.clocks import ManualClock
 from support.stores.stores import Address
 from tui.support.harness import Screen, fill, monitor, running, says, table, text, tick, until, view
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def back_off(engine: DurableEngine, name: str = "sync_crm") -> str:

@@ -18,7 +18,7 @@ from tui.support.harness import Screen, running, says, text, until, view
 from tui.support.in_sql import FAILED, Lines, Store
 from tui.support.storm import make_storm
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 SIZES: Final = (1_000, 1_000_000) if SOAK else (1_000, 20_000)

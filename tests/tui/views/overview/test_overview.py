@@ -36,7 +36,7 @@ from tui.support.harness import (
     view,
 )
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.sqlite, pytest.mark.slow]
 
 
 def pause_queues(engine: DurableEngine, clock: ManualClock, count: int) -> None:
