@@ -14,7 +14,6 @@ from dura import DurableEngine
 from dura.base.ids import new_ids
 from releases.stores.dumps import restore
 from support.postgres.server import LocalServer
-from support.processes import forked
 from support.processes.waiting import wait_until
 from support.stores.stores import dump, own_connection, plain, rows
 
@@ -27,7 +26,7 @@ class Project:
     store: str
 
     def python(self, *words: str, code: int = 0) -> str:
-        done = forked.run(
+        done = subprocess.run(
             [sys.executable, *words],
             cwd=self.folder,
             capture_output=True,
@@ -43,7 +42,7 @@ class Project:
 
     @contextmanager
     def worker(self, *words: str) -> Iterator[subprocess.Popen[bytes]]:
-        with forked.Popen(
+        with subprocess.Popen(
             [sys.executable, "manage.py", "dura", "worker", *words], cwd=self.folder
         ) as process:
             try:

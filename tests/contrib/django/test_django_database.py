@@ -1,12 +1,11 @@
 """The backend for Django on SQLite. Settings are global, so each case of `database_program.py` has a process of its own."""
 
 import json
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-
-from support.processes import forked
 
 pytestmark = pytest.mark.slow
 
@@ -28,4 +27,4 @@ PROGRAM = Path(__file__).with_name("database_program.py")
 def test_the_backend_follows_djangos_rules_for_a_file(tmp_path: Path, case: str) -> None:
     options = {"transaction_mode": "IMMEDIATE"}
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "site.db"), "OPTIONS": options}
-    forked.run([sys.executable, "-B", PROGRAM, case, json.dumps(database)], timeout=300, check=True)
+    subprocess.run([sys.executable, "-B", PROGRAM, case, json.dumps(database)], timeout=300, check=True)

@@ -2,12 +2,11 @@
 
 import os
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-
-from support.processes import forked
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +28,7 @@ def test_a_projects_tests_pass(tmp_path: Path, cases: str) -> None:
     plugins = ["-p", "pytest_django.plugin", "-p", "dura.testing"]
     # Django ignores `close` for a database in memory, and Python warns of such connections.
     warnings = ["-Werror", "-Wignore:unclosed database:ResourceWarning"]
-    done = forked.run(
+    done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", *warnings, "--ds=site_settings", *plugins, "site_tests.py"],
         cwd=tmp_path,
         env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""},

@@ -1,10 +1,10 @@
 """Runs the tests that a page or an example contains."""
 
+import subprocess
 import sys
 from pathlib import Path
 
 from docs.support.pages import ENVIRONMENT
-from support.processes import forked
 
 
 def run_pytest(folder: Path) -> None:
@@ -19,7 +19,7 @@ def run_pytest(folder: Path) -> None:
         "-o",
         "asyncio_default_fixture_loop_scope=function",
     ]
-    done = forked.run(
-        [sys.executable, "-m", "pytest", *options], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False, timeout=600
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *options], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,12 +1,12 @@
 """With `dura_isolate`, a suite leaves the real store alone."""
 
+import subprocess
 import sys
 from contextlib import closing
 
 import pytest
 
 from dura import DurableEngine
-from support.processes import forked
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -79,9 +79,9 @@ class TestWithData(TestCase):
 
 def run_pytest(folder, tests, *options):
     (folder / "test_it.py").write_text(CLIENT + tests)
-    done = forked.run(
+    done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "--disable-plugin-autoload", "-p", "dura", *options],
-        cwd=folder, capture_output=True, text=True, check=False, timeout=600,
+        cwd=folder, capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

@@ -1,12 +1,12 @@
 """The set-ups that the guide to testing shows work for a whole suite."""
 
+import subprocess
 import sys
 
 import pytest
 
 from docs.support.pages import ENVIRONMENT
 from releases.manual.manuals import manuals
-from support.processes import forked
 
 pytestmark = pytest.mark.slow
 
@@ -61,8 +61,8 @@ def run(folder, files, *arguments):
     for name, text in files.items():
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_text(text)
-    done = forked.run(
-        [sys.executable, "-m", *arguments], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False, timeout=600
+    done = subprocess.run(
+        [sys.executable, "-m", *arguments], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr

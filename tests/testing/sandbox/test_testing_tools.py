@@ -2,12 +2,11 @@
 
 import os
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-
-from support.processes import forked
 
 pytestmark = pytest.mark.slow
 
@@ -23,7 +22,7 @@ pytestmark = pytest.mark.slow
 def test_an_applications_tests_pass(tmp_path, imported, options):
     shutil.copytree(Path(__file__).with_name("tested_project"), tmp_path, dirs_exist_ok=True)
     plugins = ["-p", "pytest_cov", "-p", "dura.pytest_plugin"]
-    ended = forked.run(
+    ended = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", *plugins, *options, "with_tools.py"],
         cwd=tmp_path,
         env=os.environ | {"IMPORT": imported, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
