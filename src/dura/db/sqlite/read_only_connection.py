@@ -20,8 +20,8 @@ import sqlite3
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from tempfile import mkdtemp
 from typing import Final
-lazy from tempfile import mkdtemp
 
 from dura.base.runtime.locks import RLock
 from dura.base.text.case_folding import search
@@ -29,10 +29,10 @@ from dura.db.sqlite.file_changes import StoreFiles, store_files
 from dura.db.sqlite.file_names import upgrade_lock_file
 from dura.db.sqlite.guards import close_before_fork
 from dura.db.sqlite.guards.diagnose_unwritable import FileFaults
+from dura.db.sqlite.schema.upgrade_lock import is_being_upgraded
 from dura.db.sqlite.translate_errors import translating_errors
 from dura.errors import StoreBusy, StoreError, raised_by_dura
 from dura.records import StoreFile, WriteFault
-lazy from dura.db.sqlite.schema.upgrade_lock import is_being_upgraded
 
 BUSY_TIMEOUT: Final = 0.5
 """Seconds that a reader waits for a lock. Readers of a write-ahead log hardly ever wait."""
