@@ -141,6 +141,16 @@ def test_a_new_process_can_unpickle_a_record():
     assert printed.decode().strip() == repr(record)
 
 
+def test_a_first_use_imports_nothing():
+    """By then, the process may have given up the permission to read Python's files."""
+    program = (
+        "import sys; from dura import TaskRef; before = set(sys.modules)\n"
+        "hash(TaskRef(task_id='t', run_id='r', attempt=1, created=True))\n"
+        "assert set(sys.modules) == before, set(sys.modules) - before"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+
+
 def test_threads_can_use_a_class_for_the_first_time_together():
     barrier = threading.Barrier(4)
 

@@ -8,6 +8,7 @@ needs no lock, since it can be repeated: by a second thread, after Ctrl-C, or in
 """
 
 import dataclasses
+import inspect  # noqa: F401 - `dataclasses` would import it at a first use, when the process may no longer be able to
 from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from contextlib import suppress
