@@ -28,7 +28,8 @@ async def test_the_page_names_the_checkpoint_and_enter_shows_the_whole_path(
     process_task(engine, handlers={"mail": mail}, task=claim(engine))
     async with running(path, clock, size=(140, 45)) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, f"{short_path(__file__)}:12 in send", 'raise TimeoutError("no answer")')
+        line = send.__code__.co_firstlineno + 1
+        await says(pilot, f"{short_path(__file__)}:{line} in send", 'raise TimeoutError("no answer")')
         assert text(pilot).count("✗ send") == 1
         await pilot.press("enter")
         await says(pilot, f'File "{__file__[:60]}')
