@@ -1,6 +1,7 @@
-"""A worker claims several async runs in one transaction.
+"""The event loop claims several async runs in one transaction.
 
-Each pool has one worker, and its runs end only when the test lets them, so the batches do not depend on timing.
+Each pool has one worker, which waits for the batches that it asks for. Its runs end only when the test lets them, so
+the batches do not depend on timing.
 """
 
 import asyncio
@@ -77,48 +78,53 @@ class Backlog:
 
 
 @pytest.fixture
-def backlog(engine, path, monkeypatch):
+def pools(monkeypatch):
+    """The `AsyncRuns` of each call of `claim_more`, which here returns only after the last batch."""
+    pools, claim_more = [], AsyncRuns.claim_more
+
+    def claim_and_wait(runs):
+        async def until_claimed():
+            while runs._call._is_writing:
+                await asyncio.sleep(0.001)
+
+        pools.append(runs)
+        claim_more(runs)
+        asyncio.run_coroutine_threadsafe(until_claimed(), runs.loop()).result(60)
+
+    monkeypatch.setattr(AsyncRuns, "claim_more", claim_and_wait)
+    return pools
+
+
+@pytest.fixture
+def backlog(engine, path, pools, monkeypatch):
     hurry(monkeypatch)
     backlog = Backlog(engine, path)
     monkeypatch.setattr(engine.database, "try_writes", backlog.try_writes)
     return backlog
 
 
-@pytest.fixture
-def workers(monkeypatch):
-    """The worker of each batch."""
-    workers, claim_more = [], AsyncRuns.claim_more
-
-    def noted(runs, worker):
-        workers.append(worker)
-        claim_more(runs, worker)
-
-    monkeypatch.setattr(AsyncRuns, "claim_more", noted)
-    return workers
-
-
 def test_batches_at_most_double_the_runs_of_a_pool_and_end_with_its_slots(backlog):
     backlog.spawn(range(30))
     with backlog.running(20, slots=20):
-        assert backlog.batches == [2, 5, 9]
+        assert backlog.batches == [2, 4, 8, 4]
         assert backlog.counts() == {"running": 20, "pending": 10}
         backlog.may_end.set()
         wait_until(lambda: backlog.counts() == {"completed": 30})
     assert sorted(backlog.begun) == list(range(30))
 
 
-def test_a_pool_that_has_just_ended_a_burst_claims_the_next_one_in_one_batch(backlog, workers, monkeypatch):
+def test_a_pool_that_has_just_ended_a_burst_claims_the_next_one_in_one_batch(backlog, pools, monkeypatch):
     monkeypatch.setattr("dura.workers.aio.async_claims._RECENT_SECONDS", 3600)
     monkeypatch.setattr(backlog.engine.database, "work_bell", lambda: None)
     backlog.spawn(range(10))
     with backlog.running(10, slots=30):
         backlog.may_end.set()
-        wait_until(lambda: not workers[0].async_runs.tasks())
+        wait_until(lambda: not pools[0].tasks())
         backlog.may_end.clear()
         backlog.spawn(range(10))
         wait_until(lambda: len(backlog.begun) == 20)
         # It claims two runs singly first, or one if it has not looked in between.
-        assert backlog.batches in ([2, 5, 8], [2, 5, 9])
+        assert backlog.batches in ([2, 4, 2, 8], [2, 4, 2, 9])
 
 
 @pytest.fixture
@@ -157,7 +163,7 @@ def test_batches_follow_priorities_across_queues_and_keep_their_limits(backlog, 
     for number in range(12):
         backlog.spawn([number], queue="ab"[number % 2], priority=number)
     with backlog.running(10, slots=10):
-        assert backlog.batches == [2, 5]
+        assert backlog.batches == [2, 4, 2]
         assert sorted(backlog.begun) == [*range(5, 12), 200, 201, 202]
 
 
@@ -171,7 +177,7 @@ def test_a_batch_ends_before_an_ordinary_run_and_frees_its_other_slots(backlog):
     backlog.spawn(range(7, 12))
     with backlog.running(12, slots=12):
         assert handle.result(timeout=60) == 7
-        assert backlog.batches[:2] == [2, 2]
+        assert backlog.batches[:2] == [2, 3]
 
 
 @pytest.mark.parametrize("error", [StoreBusy, CommitUnknown])
@@ -294,13 +300,13 @@ def test_a_commit_without_new_work_is_signalled_only_beside_an_ordinary_run(engi
     assert options.signal.version == 1
 
 
-def test_a_batch_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(backlog, workers):
+def test_a_batch_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(backlog, pools):
     claimed = threading.Event()
 
     def until_the_stop(requests, meanwhile):
         backlog.write(requests, meanwhile)
         claimed.set()
-        wait_until(workers[0].is_stopping)
+        wait_until(pools[0]._pool_state.stop_event.is_set)
 
     backlog.write_batch = until_the_stop
     backlog.spawn(range(4))

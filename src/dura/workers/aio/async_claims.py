@@ -1,10 +1,10 @@
 """Claims the async runs of a pool that its workers would claim too slowly.
 
 An idle worker claims a run, in the order of the queue, and hands it to the event loop. A run that completes
-claims its successor (`async_runs`). This module adds three more ways, each in the name of a worker:
+claims its successor (`async_runs`). This module adds two more ways, each in the name of a worker:
 
-- A worker that has found several async runs in a row claims a batch of them.
-- When another commit rings (see `db/sqlite/database.py`), the loop adds such a batch to its next writes.
+- The loop adds a batch of claims to its next writes, when a worker has found several async runs in a row, or
+  another commit rings (see `db/sqlite/database.py`). So the batch needs no connection or commit of its own.
 - While all workers execute synchronous tasks, one more thread claims the async runs, which need no worker.
 
 A batch has no more runs than the pool is executing or has just finished, so that one process does not take a
@@ -77,7 +77,7 @@ class AsyncClaims:
         self.freed_at: deque[float] = deque(maxlen=_MAX_CLAIMS)
         """The monotonic times at which runs have recently ended without a successor."""
         self.answered_at: float | None = None
-        """When the loop last claimed after a ring, or None if a worker has given it a run since."""
+        """When the loop last claimed while it had a bell, or None if a worker has given it a run since."""
         self._pool_state, self._runs, self._calls = pool_state, runs, calls
         self._database = pool_state.engine.database
         self._requests: dict[str, ClaimRequest] = {}
@@ -99,14 +99,10 @@ class AsyncClaims:
 
     # --- batches ------------------------------------------------------------------------------------------------------
 
-    def claim_batch(self, worker: Worker) -> None:
-        """Claim a batch on the calling thread. If the write fails, the worker's next claim meets the error."""
-        batch = _Batch(self, worker)
-        if requests := batch.requests():
-            try:
-                self._database.try_writes(requests, lambda: None)
-            finally:
-                batch.receive(requests)
+    def claim_in_next_batch(self) -> None:
+        """Add claims to the loop's next batch of writes. Call this on the loop's thread."""
+        if (worker := self._widest_worker()) is not None:
+            self._calls.claim(_Batch(self, worker, asyncio.get_running_loop()))
 
     def reserve(self, worker: Worker) -> tuple[list[WriteRequest[Any]], bool]:
         """Reserve the slots for a batch. Return a request for each slot, and whether more runs may be pending.
@@ -134,6 +130,8 @@ class AsyncClaims:
     def start(self, requests: list[WriteRequest[Any]], worker: Worker, version: int) -> None:
         """Start the runs that a batch has claimed, and release its other slots."""
         tasks: list[ClaimedTask] = []
+        if self._bell is not None and requests[0].error is None:
+            self.answered_at = monotonic()
         try:
             for request in requests:
                 if isinstance(request.error, CommitUnknown):
@@ -184,11 +182,6 @@ class AsyncClaims:
         if self._idle_rings >= _MAX_IDLE_RINGS:
             asyncio.get_running_loop().remove_reader(self._bell.descriptor)
         self.claim_in_next_batch()
-
-    def claim_in_next_batch(self) -> None:
-        """Add claims to the loop's next batch of writes."""
-        if (worker := self._widest_worker()) is not None:
-            self._calls.claim(_Batch(self, worker, asyncio.get_running_loop()))
 
     # --- while all workers are busy -----------------------------------------------------------------------------------
 
@@ -252,11 +245,9 @@ class AsyncClaims:
 
 
 class _Batch:
-    """One batch of claims. If it belongs to the writes of a `loop`, another one follows while runs are left."""
+    """One batch of claims among the writes of a loop. Another one follows while runs are left."""
 
-    def __init__(
-        self, claims: AsyncClaims, worker: Worker, loop: asyncio.AbstractEventLoop | None = None
-    ) -> None:
+    def __init__(self, claims: AsyncClaims, worker: Worker, loop: asyncio.AbstractEventLoop) -> None:
         self._claims, self._worker, self._loop = claims, worker, loop
         self._version, self._has_more = claims_version.value, False
 
@@ -265,9 +256,7 @@ class _Batch:
         return requests
 
     def receive(self, requests: list[WriteRequest[Any]]) -> None:
-        if self._loop is not None and requests[0].error is None:
-            self._claims.answered_at = monotonic()
         self._claims.start(requests, self._worker, self._version)
-        if self._has_more and self._loop is not None and requests[-1].error is None:
+        if self._has_more and requests[-1].error is None:
             with suppress(RuntimeError):  # The loop is closed.
                 self._loop.call_soon_threadsafe(self._claims.claim_in_next_batch)
