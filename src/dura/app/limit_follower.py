@@ -88,7 +88,7 @@ class LimitFollower:
         """Give this pool's limit to the next page of a name's backlog, and return whether that page was the last."""
         database, own = self._database, declarations[0]
         page = database.read(
-            partial(declared_limits.backlog, name=name, until=own.since, after=self._cursors.get(name))
+            partial(declared_limits.backlog, name=name, declaration=own, after=self._cursors.get(name))
         )
         if task_ids := [task.task_id for task in page if declared_limits.is_stricter(task, declarations)]:
             relax = concurrency_limits.remove_limits

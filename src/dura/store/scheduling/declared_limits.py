@@ -30,10 +30,12 @@ PAGE: Final = 200
 
 _REMEMBERED_SECONDS: Final = 86_400.0
 
+_ANY_COUNT: Final = 2**63 - 1
+
 _BACKLOG: Final = with_fragments("""
     SELECT enqueue_at, rowid, task_id, limit_key, limit_count FROM tasks INDEXED BY tasks_live
     WHERE task_name = ? AND @in_tasks_live AND enqueue_at BETWEEN ? AND ? AND (enqueue_at > ? OR @sorted_rowid > ?)
-    AND limit_key IS NOT NULL
+    AND limit_count <= ?
     ORDER BY enqueue_at, @sorted_rowid LIMIT +?
 """)
 
@@ -125,13 +127,17 @@ def of_pool(connection: Connection, pool_id: str) -> dict[str, Setting]:
     return found
 
 
-def backlog(connection: Connection, name: str, until: str, after: BacklogTask | None) -> list[BacklogTask]:
-    """Return the next page of a name's unfinished, limited tasks that were spawned until a time, the earliest first.
+def backlog(
+    connection: Connection, name: str, declaration: Declaration, after: BacklogTask | None
+) -> list[BacklogTask]:
+    """Return the next page of the unfinished tasks that are older than a declaration, and have a lower count.
 
-    The database skips the tasks without a limit, which is much quicker than to return them in pages.
+    The earliest come first. The database skips all other tasks, which is much quicker than to return them in pages.
     """
     time, row = ("", 0) if after is None else (after.spawned_at, after.row)
-    return list(map(BacklogTask._make, fetch(connection, _BACKLOG, (name, time, until, time, row, PAGE))))
+    max_count = _ANY_COUNT if declaration.limit is None else declaration.limit["count"] - 1
+    values = (name, time, declaration.since, time, row, max_count, PAGE)
+    return list(map(BacklogTask._make, fetch(connection, _BACKLOG, values)))
 
 
 def is_stricter(task: BacklogTask, declarations: Sequence[Declaration]) -> bool:
