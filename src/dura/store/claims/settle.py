@@ -107,30 +107,27 @@ def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
         waits.append((done.task_id,))
         if done.linked:
             linked.append(done.task_id)
-    if tx.executemany(_COMPLETE_RUN, runs).rowcount < len(runs):
-        lost = _alone(settlements)
-        require_held(tx, lost.run_id, lost.token)
-    if tx.executemany(_COMPLETE_PLAIN_TASK, tasks).rowcount < len(tasks):
-        special = _alone(settlements)
+    # Reading a `rowcount` takes a round trip to a server, so those of several runs are read together at the end.
+    only = settlements[0] if len(settlements) == 1 else None
+    changed_runs = tx.executemany(_COMPLETE_RUN, runs)
+    if only and not changed_runs.rowcount:
+        require_held(tx, only.run_id, only.token)
+    changed_tasks = tx.executemany(_COMPLETE_PLAIN_TASK, tasks)
+    if only and not changed_tasks.rowcount:
         if not tx.changes(_COMPLETE_TASK, tasks[0]):
-            _return_cancelled(tx, special.run_id, undone=special.undone)
+            _return_cancelled(tx, only.run_id, undone=only.undone)
             return
-        record_unread(tx, special.task_id, special.name)
+        record_unread(tx, only.task_id, only.name)
     # A task that others wait for has a row in `waits`.
     may_be_awaited = tx.executemany("DELETE FROM waits WHERE task_id = ?", waits).rowcount
+    if not only and min(changed_runs.rowcount, changed_tasks.rowcount) < len(settlements):
+        raise RetryIndividually
     for done in settlements:
         tx.count_transition(done.queue, done.name, State.RUNNING, State.COMPLETED)
         if may_be_awaited:
             wake_those_that_await(tx, done.task_id)
     if linked:
         tell_linked(tx, *linked)
-
-
-def _alone(settlements: Sequence[Settlement]) -> Settlement:
-    """Return the only settlement, or have the transaction repeated for each of several."""
-    if len(settlements) > 1:
-        raise RetryIndividually
-    return settlements[0]
 
 
 def _return_cancelled(tx: Transaction, run_id: str, *, undone: bool) -> None:
