@@ -27,7 +27,7 @@ from dura.workers.leases import prune_pools
 from dura.workers.pool_state import PoolState
 from dura.workers.run_handler import TaskHandler, first_line
 
-DURA_VERSION: Final = "4.0.0"
+DURA_VERSION: Final = "4.1.0"
 """dura's version.
 
 It is hard-coded because reading the package metadata takes as long as starting a pool. A test checks that the
