@@ -140,7 +140,11 @@ def _origin(rows: Sequence[RowResult]) -> str:
 
 
 def _losses(rows: dict[str, RowResult]) -> str:
-    losses = [_loss(line) for line in _published_lines(rows) if line.outcome == "worse"]
+    losses = []
+    for name, row in rows.items():
+        if lost := [line for line in _published_lines({name: row}) if line.outcome == "worse"]:
+            what = lost[0].what if len(lost) == 1 else ROWS[name].title
+            losses.append(f"- {what} (compared with {'; '.join(sorted({line.other for line in lost}))})")
     return "\n".join(losses) or "dura loses in none of the measured rows."
 
 
@@ -217,10 +221,6 @@ def _results_table(lines: Sequence[Comparison]) -> str:
     return _table(
         ("What", "dura", "Compared with", "Its figure", "Ratio", "Quartiles", "Result"), cells, "lrlrrrl"
     )
-
-
-def _loss(line: Comparison) -> str:
-    return f"- {line.what} (compared with {line.other})"
 
 
 def _machine(row: RowResult) -> str:

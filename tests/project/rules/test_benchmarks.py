@@ -253,13 +253,13 @@ def test_ratio_is_formed_in_each_round_that_has_both_values(harness: Any) -> Non
 def test_page_names_the_rows_that_dura_loses(page: Path, harness: Any) -> None:
     rows = {
         "empty": row_result(harness, "rate", dura=[80, 95, 130], huey=[100, 100, 100]),
-        "empty-1": row_result(harness, "rate", dura=[60, 65, 70], huey=[100, 100, 100]),
+        "empty-1": row_result(harness, "rate", dura=[60, 65, 70], huey=[100] * 3, potatoq=[90] * 3),
         "latency": row_result(harness, "seconds", dura=[1, 1, 1], huey=[2, 2, 2]),
         "recovery": row_result(harness, "seconds", dura=[3, 3, 3], DBOS=[2, 2, 2]),
     }
     harness("report").publish(harness("results").Results(rows), page)
     assert page.read_text("utf-8").split("<!-- losses -->\n\n")[1].split("\n\n")[0].splitlines() == [
-        "- Empty tasks, 1 worker (compared with huey)",
+        "- Empty tasks, 1 worker (compared with huey; potatoq)",
         "- Recovery after `kill -9`, `Dura` (compared with DBOS)",
     ]
 
