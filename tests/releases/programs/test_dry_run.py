@@ -98,7 +98,8 @@ def test_the_command_asks_for_an_upgrade_until_its_advice_is_followed(
     before = replay()
     assert (before.code, before.json["needs_upgrade"]) == (0, True)
     assert "older format" in before.err
-    [advice] = re.findall(r"`dura (upgrade .+)`", before.err)
+    assert ("--backup FILE" if isinstance(path, Path) else "pg_dump") in before.err
+    [advice] = re.findall(r"`dura (upgrade .+?)`", before.err)
     assert run_command(capsys, *shlex.split(advice)).code == 0
     after = replay()
     assert (after.code, after.json["needs_upgrade"]) == (0, False)

@@ -29,7 +29,7 @@ def store(tmp_path):
 
 def test_an_application_that_must_not_upgrade_leaves_the_store_alone(store):
     before = dump_file(store)
-    with pytest.raises(StoreNeedsUpgrade, match="dura upgrade"):
+    with pytest.raises(StoreNeedsUpgrade, match=r"dura upgrade.*add `--backup FILE`"):
         _ = Dura(store, upgrade=False).engine
     assert dump_file(store) == before
     Dura(store.with_name("new.db"), upgrade=False).engine.close()

@@ -11,6 +11,7 @@ from typing import Final
 
 from dura.base.log import logger_of
 from dura.base.runtime.lazy_dataclass import dataclass
+from dura.base.store_address import is_server
 from dura.base.text.display import printable, size
 from dura.base.text.shell_quoting import quoted_path
 from dura.errors import StoreNeedsUpgrade
@@ -53,8 +54,8 @@ class Upgrade:
         if store_bytes > MAX_BYTES_AT_OPENING and not self.is_command:
             raise StoreNeedsUpgrade(
                 f"{path}: an older dura wrote this store. It has {size(store_bytes)}, and dura upgrades a "
-                f"store automatically only up to {size(MAX_BYTES_AT_OPENING)}. Nothing was changed. Stop "
-                f"all programs that use the store, and run `dura upgrade {quoted_path(path)}`.",
+                f"store automatically only up to {size(MAX_BYTES_AT_OPENING)}. Nothing was changed. "
+                + how_to_upgrade(path),
                 path=path,
             )
 
@@ -66,7 +67,16 @@ def still_in_use(path: str, users: Sequence[str]) -> StoreNeedsUpgrade:
         named.append(f"and {len(users) - len(named)} more")
     return StoreNeedsUpgrade(
         f"{path}: an older dura wrote this store, which cannot be upgraded while it is in use by "
-        f"{'; '.join(named) or 'another program or connection'}. Nothing was changed. Stop all programs that "
-        f"use the store, including web servers, and run `dura upgrade {quoted_path(path)}`.",
+        f"{'; '.join(named) or 'another program or connection'}. Nothing was changed. "
+        + how_to_upgrade(path),
         path=path,
+    )
+
+
+def how_to_upgrade(path: str) -> str:
+    """Return the advice for a store of an older format, whose path or address has no password."""
+    backup = "save it with `pg_dump` first" if is_server(path) else "add `--backup FILE`"
+    return (
+        f"Stop all programs that use the store, including web servers, and run `dura upgrade {quoted_path(path)}`. "
+        f"An older dura cannot use the store afterwards, so {backup} if you may want to go back."
     )

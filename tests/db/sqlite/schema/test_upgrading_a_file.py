@@ -50,7 +50,7 @@ def test_a_program_without_workers_keeps_the_file_from_being_upgraded(older, new
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with forked.Popen([sys.executable, "-c", KEEP_OPEN, older], **pipes) as web_server, newer():
         web_server.stdout.readline()
-        with pytest.raises(StoreNeedsUpgrade, match="in use by") as refused:
+        with pytest.raises(StoreNeedsUpgrade, match=r"in use by.*add `--backup FILE`") as refused:
             DurableEngine(older, busy_timeout_ms=200)
         assert dump(older) == before
         web_server.communicate(b"\n", timeout=60)

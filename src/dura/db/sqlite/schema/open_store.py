@@ -32,7 +32,7 @@ lazy from dura.db.sqlite.backup import back_up
 lazy from dura.db.sqlite.guards.self_deadlock import has_open_transaction
 lazy from dura.db.sqlite.schema.upgrade_file import refuse_workers, upgrade_file
 lazy from dura.db.sqlite.schema.upgrade_lock import upgrade_lock
-lazy from dura.db.tables.upgrade_rules import Upgrade
+lazy from dura.db.tables.upgrade_rules import Upgrade, how_to_upgrade
 
 _OLDEST_SQLITE: Final = (3, 37, 0)
 """The oldest supported SQLite version, which is the first with STRICT tables."""
@@ -127,9 +127,7 @@ def _require_upgradable(connection: sqlite3.Connection, path: str, version: int,
     if not is_allowed:
         writer = "dura 1.3.0" if version == 1 else "an older version of dura"
         raise StoreNeedsUpgrade(
-            f"{path}: the store was written by {writer}. Upgrade it first: stop all programs that use it, and "
-            f"run `dura upgrade {quoted_path(path)}`. An older dura cannot use it afterwards; "
-            "`dura upgrade --backup FILE` keeps a copy to go back to.",
+            f"{path}: the store was written by {writer}, and needs an upgrade. {how_to_upgrade(path)}",
             path=path,
         )
     refuse_workers(connection, path)
