@@ -1,4 +1,4 @@
-"""The programs of the README, the manual and the examples: those of 2.13.0, 3.0.0 and 4.0.0, and today's.
+"""The programs of the README, the manual and the examples: those of each release since 2.13.0, and today's.
 
 The frozen pages have the code blocks of their release byte for byte, and the few lines of prose that name a file, an output or a
 command. Every frozen file ends in `.txt`, so that no tool formats it, checks it or collects its tests.

@@ -43,7 +43,8 @@ def test_tests_on_a_page_pass(page, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("release", "counts"), [("2.13.0", (35, 25, 3)), ("3.0.0", (20, 15, 3)), ("4.0.0", (21, 16, 3))]
+    ("release", "counts"),
+    [("2.13.0", (35, 25, 3)), ("3.0.0", (20, 15, 3)), ("4.0.0", (21, 16, 3)), ("4.1.0", (21, 16, 3))],
 )
 def test_the_runner_finds_every_program_output_and_test(release, counts):
     """The runner is shared with today's manual, and must not lose sight of the frozen pages when that changes."""

@@ -15,6 +15,7 @@ CHECKSUMS = {
     "2.13.0": "d8b8fa3a13c015ff58f63a95e06d10017ba39ddda378ef97058d9fdb5b0f409b",
     "3.0.0": "cda57d38e825d71f4284fb365b2a568612ba3c2aecaa8c7d2e70fabb69489c9b",
     "4.0.0": "a8cbb16995561e382ca001f96d9240cbe10612991800d01653f78117fc231839",
+    "4.1.0": "a22fd4b0bc42e48c76376f07c3bc98c7346b637a213f936fe0a78ce052fa3ffd",
 }
 """Of the frozen files. They never change."""
 

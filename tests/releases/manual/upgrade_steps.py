@@ -55,7 +55,7 @@ UNSAFE  1 task of `order` would wait for corrected code, because the new call
     ),
 ]
 
-EDITS: dict[str, list[Edit]] = {"2.13.0": _OF_2_13, "3.0.0": [], "4.0.0": []}
+EDITS: dict[str, list[Edit]] = {"2.13.0": _OF_2_13, "3.0.0": [], "4.0.0": [], "4.1.0": []}
 
 
 def read_changelog() -> str:

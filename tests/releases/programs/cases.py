@@ -34,6 +34,7 @@ from releases.programs.program import (
     HAS_2_13,
     HAS_3_0,
     HAS_4_0,
+    HAS_4_1,
     Approve,
     Calls,
     Case,
@@ -1565,6 +1566,40 @@ async def result_given_to_a_retrying_step(c: Calls) -> str:
     charge = await c.do("charge", RetryAfter(HOUR))
     await c.do("ship")
     return charge
+
+
+# --- what is stored since 4.1 -------------------------------------------------------------------------------
+
+case_of_4_1 = partial(case, possible=HAS_4_1)
+
+
+@case_of_4_1("a b", "", result=[False, True], in_order=False)
+async def knowing_what_it_has_created(c: Calls) -> list[bool]:
+    old, new = ((c.tasks["child"].options(key=item), item) for item in c.items("a b"))
+    await c.step("first", lambda: old[0].spawn(old[1]).task_id)
+    handles = [await c.spawn(*old), await c.spawn(*new)]
+    await c.upgrade()
+    return [handle.created for handle in handles]
+
+
+@case_of_4_1("enter", "leave", state="cancelled", actions={"go": "cancel"})
+async def with_a_detached_child(c: Calls) -> None:
+    await c.spawn(c.tasks["limited"].options(detached=True), c.case)
+    await c.wait_for_event("never")
+
+
+@case_of_4_1("old release", "release new")
+async def with_a_child_that_waits_for_its_predecessor(c: Calls) -> None:
+    keyed = c.tasks["booking"].options(key=c.case, new_if_ended=True)
+    old = await c.spawn(keyed, c.case, "old")
+    await c.wait_for_event("early")
+    await c.step("cancel", lambda: bool(c.app.engine.cancel_task(old.task_id)))
+    await c.result(await c.spawn(keyed, c.case, "new"))
+
+
+@case_of_4_1("", "a", spawned="last", actions={"last": "move paused"})
+async def moved_to_a_paused_queue(c: Calls) -> None:
+    await c.do("a")
 
 
 # --- changes that the release has not finished (see interrupt.py) -------------------------------------------

@@ -24,6 +24,9 @@ from releases.stores.dumps import restore
 from releases.stores.world import World
 
 _LINES = """
+    dura task STORE @with_a_child_that_waits_for_its_predecessor --json
+    dura task STORE @moved_to_a_paused_queue --json
+    dura reschedule STORE @moved_to_a_paused_queue --queue default --json
     dura task STORE @waiting_again_for_an_event --json
     dura task STORE @with_a_replaced_child --json
     dura tasks STORE --filter needs:repair --json

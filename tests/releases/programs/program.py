@@ -1,5 +1,7 @@
 """The application that a release begins and today's code finishes. It uses only the public API. Its tasks are in cases.py."""
 
+import subprocess
+import sys
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from inspect import signature
@@ -46,6 +48,9 @@ HAS_3_0 = "allow" in signature(DurableEngine.requeue_task).parameters
 
 HAS_4_0 = HAS_3_0 and not hasattr(dura.records.Cause, "HELD_BACK")
 """Whether it has the rules of dura 4.0."""
+
+HAS_4_1 = "detached" in signature(Dura.task).parameters
+"""Whether it has the options and the rules of dura 4.1."""
 
 CONSENT: dict[str, Any] = {"allow": "*"} if HAS_3_0 else {}
 """The option with which a requeue may repeat or ignore steps, since 3.0."""
@@ -209,6 +214,8 @@ def application(engine: DurableEngine, world: World, cases: dict[str, Case]) -> 
         _add_tasks_of_2_3(app, world)
     if HAS_2_13:
         _add_tasks_of_2_13(app, world)
+    if HAS_4_1:
+        _add_tasks_of_4_1(app, world)
     return app
 
 
@@ -306,6 +313,26 @@ def _add_tasks_of_2_13(app: Dura, world: World) -> None:
             erased.spawn(has_child=False).result()
 
 
+def _add_tasks_of_4_1(app: Dura, world: World) -> None:
+    @app.task
+    def booking(ctx: Context, case: str, name: str) -> None:
+        def release() -> None:
+            world.do(case, "release")
+            if world.recording:
+                raise dura.RetryAfter(HOUR)
+
+        ctx.step("book", world.do, case, name)
+        ctx.on_failure("release", release)
+        if name == "old":
+            ctx.wait_for_event("never")
+
+
+def _move(app: Dura, task_id: str, queue: str) -> None:
+    """Only the command and the monitor can do that."""
+    arguments = ["reschedule", app.engine.database.address, task_id, "--queue", queue, "--actor", "ada"]
+    subprocess.run([sys.executable, "-m", "dura", *arguments], stdout=subprocess.DEVNULL, check=True)
+
+
 def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
     """Emit an event, and do what the cases ask of an operator at that time."""
     for name, case in cases.items():
@@ -331,6 +358,8 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 world.ids[name] = app.engine.rerun_task(world.ids[name], from_step=step, actor="ada").task_id
             case ["postpone"]:
                 app.engine.reschedule_task(world.ids[name], delay=HOUR, priority=3, actor="ada")
+            case ["move", queue]:
+                _move(app, world.ids[name], queue)
             case ["decide", answer]:
                 app.answer(world.ids[name], answer, by="ada", **CONSENT)
             case ["decide", answer, "if", "asked"]:

@@ -27,7 +27,7 @@ from support.stores.stores import Address, dump, rows
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shared_sessions")]
 
-ON_SERVERS = (RELEASES[0], "2.13.0", "3.0.0", "4.0.0")
+ON_SERVERS = (RELEASES[0], "2.13.0", "3.0.0", "4.0.0", "4.1.0")
 """The stores that CI finishes on PostgreSQL. It finishes the others there before a release."""
 
 STORES = [pytest.param(each, marks=[pytest.mark.server] if each in ON_SERVERS else []) for each in RELEASES]

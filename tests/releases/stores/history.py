@@ -36,6 +36,7 @@ COMMITS = {
     "format-19": "4fda8344",
     "3.0.0": "046e6aab",
     "4.0.0": "5e95b224",
+    "4.1.0": "e141d015",
 }
 """The commit of each release. Users install from the main branch, so each format counts as a release.
 

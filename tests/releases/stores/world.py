@@ -32,6 +32,7 @@ RELEASES = (
     "format-19",
     "3.0.0",
     "4.0.0",
+    "4.1.0",
 )
 """The releases whose stores have the tasks of cases.py, on both databases."""
 
