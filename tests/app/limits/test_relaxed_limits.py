@@ -74,11 +74,12 @@ def test_the_backlog_follows_in_its_order_across_pages(release, monkeypatch, lim
     assert pending(backlog) == free
 
 
-def test_a_backlog_without_limits_is_not_read_in_pages(release, monkeypatch):
+@pytest.mark.parametrize("limit", [None, FOUR], ids=["no limit", "the same limit"])
+def test_a_backlog_without_stricter_limits_is_not_read_in_pages(release, monkeypatch, limit):
     monkeypatch.setattr(declared_limits, "PAGE", 2)
-    unlimited = release(None)
-    unlimited.spawn()
-    assert LimitFollower(unlimited.app.engine.database, limits_of(unlimited.app.tasks)).turn() is None
+    first = release(limit)
+    first.spawn()
+    assert LimitFollower(first.app.engine.database, limits_of(first.app.tasks)).turn() is None
 
 
 @relaxations

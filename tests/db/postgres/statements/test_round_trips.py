@@ -236,6 +236,14 @@ def test_workers_that_finish_together_share_the_round_trips_of_a_limit(app, at_m
     assert all(turn.error is None and turn.result.claim for turn in turns)
 
 
+def test_several_runs_are_marked_as_completed_in_one_round_trip(app, at_most):
+    held = [backlog(app, nothing, 8, limit=Limit("crm", 2)), claim(app)]
+    turns = [WriteRequest(settle_and_claim, Turn(run(app, task), REQUEST)) for task in held]
+    with at_most(6):
+        app.engine.database.try_writes(turns, nothing)
+    assert all(turn.error is None and turn.result.claim for turn in turns)
+
+
 def test_a_batch_waits_longer_for_its_limits_key_the_more_tasks_it_ends(app, monkeypatch):
     held = [backlog(app, nothing, 8, limit=Limit("crm", 3)), claim(app), claim(app)]
     ends, database, waits = [run(app, task) for task in held], app.engine.database, []
