@@ -56,6 +56,11 @@ def stays(app: Dura, task_id: str) -> bool:
     return bool(app.engine.database.read(lambda each: each.execute(sql, (task_id,)).fetchall()))
 
 
+def wait_for_idle_workers(app: Dura, count: int) -> None:
+    """A task gives up its worker for another one that is due, unless a further worker has started."""
+    wait_until(lambda: sum(map(len, app.engine.database.work_signals)) == count)
+
+
 def blame(app: Dura) -> dict[str, tuple[int, int]]:
     return supposing(app.engine, lose_all_workers)
 
@@ -143,6 +148,7 @@ def test_a_crash_is_blamed_on_the_child_and_not_counted_for_the_parent_that_wait
 
     upload = staying.task(awaiting if is_async else ordinary)
     with staying.workers(2):
+        wait_for_idle_workers(staying, 2)
         handle = upload.spawn()
         wait_until(lambda: work.begun.is_set() and stays(staying, handle.task_id))
         [child] = staying.find(name="convert")
@@ -208,6 +214,7 @@ def test_a_schedule_starts_its_next_task_while_the_last_one_waits_on_its_worker(
     task = checkout(staying, is_async)
     staying.schedule("checkout", Every(2), task)
     with staying.workers(3):
+        wait_for_idle_workers(staying, 3)
         clock.advance(2)
         wait_until(lambda: any(stays(staying, each.task_id) for each in staying.find()))
         [first] = staying.find()
