@@ -21,8 +21,11 @@ pytestmark = pytest.mark.slow
 STORED_JSON = {"value", "failure_reason", "meta"}
 """The migration may add keys to these texts."""
 
-CHANGED = {"file", "read_seconds", "ready", "overlap", "other_arguments"}
-"""The finished cancellation makes more tasks ready. The changelog has upgrade steps for the last two."""
+CHANGED = {"file", "read_seconds", "ready", "per_minute", "overlap", "other_arguments"}
+"""The finished cancellation makes more tasks ready, and 2.13.0 added up rates of different periods.
+
+The changelog has upgrade steps for the last two.
+"""
 
 DROPPED = {"steps_vary"}
 """This internal field served only a guess of a task's number of steps."""

@@ -86,7 +86,7 @@ class Fleet:
 
     def __init__(self, address: str, ledger: Ledger) -> None:
         self._address, self._ledger, self._log = address, ledger, ledger.path.with_name("log")
-        self._may_exit: set[int] = set()
+        self._has_had_outage = False
         self.killer = Killer([self._start() for _ in range(PROCESSES)], ledger, ONE_SEED, stop_seconds=0.5)
 
     def wait_until_all_have_worked(self) -> None:
@@ -105,8 +105,11 @@ class Fleet:
         self.killer.go_on()
 
     def expect_outage(self) -> None:
-        """Allow the processes that may still be starting to exit, as a worker does that cannot connect at its start."""
-        self._may_exit = {each.process.pid for each in self.killer.programs} - self._have_worked()
+        """From now on, allow a process to exit before its first task, as a worker does that cannot connect then.
+
+        On a busy machine, the server may take long to accept connections after its recovery.
+        """
+        self._has_had_outage = True
 
     def stop(self) -> None:
         self._replace_ended()
@@ -120,7 +123,8 @@ class Fleet:
 
     def _replace_ended(self) -> None:
         for program in [each for each in self.killer.programs if each.over()]:
-            assert program.process.pid in self._may_exit, self._log.read_text()[-4000:]
+            may_exit = self._has_had_outage and program.process.pid not in self._have_worked()
+            assert may_exit, self._log.read_text()[-4000:]
             self.killer.programs.remove(program)
             self.killer.add(self._start())
 

@@ -110,8 +110,8 @@ def test_every_view_hides_a_copied_secret_and_offers_the_editor(project):
         terminal.says("Cannot load")
         project.spawn("leaks")
         terminal.says("no worker ")
-        terminal.press("End")
-        terminal.says("Correct the error above")
+        # While the old workers stop, another problem may stand in the last row.
+        terminal.until(lambda shown: "Correct the error above" in shown or terminal.press("End"))
         edit(project, terminal, "s/false\\(.*\\)($/true\\1/")
         project.reaches(task, "completed")
 
