@@ -22,13 +22,11 @@ CASES = int(os.environ.get("DURA_TEST_EXAMPLES", "40"))
 
 @pytest.mark.skipif(SOAK, reason="it measures the same seeds each time")
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulated pools show by their locks that they live")
-def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_alarms(
-    tmp_path, count, pytestconfig
-):
+def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_alarms(tmp_path, count):
     faulthandler.cancel_dump_traceback_later()  # It takes minutes without hanging.
     changes, operations, seeds = Score(), Score(), itertools.count(FIRST_SEED)
     # Operations are counted apart, so that these short cases do not end the search earlier.
-    while min(changes.harmful, changes.healthy) < CASES // pytestconfig.getoption("--one-in"):
+    while min(changes.harmful, changes.healthy) < CASES:
         for case in cases_of(next(seeds), tmp_path):
             (operations if case.change.is_operation else changes).add(case)
     count("harmful changes", changes.harmful)
@@ -43,10 +41,9 @@ def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_
     count("cases with advice", changes.advised + operations.advised)
     count("cases with harmful advice", changes.harmful_advice + operations.harmful_advice)
     count("alarms that outlast a repair", changes.lingering + operations.lingering)
-    # A sample is the beginning of the same cases, and may contain all of their mistakes.
     report = f"Changes: {changes}. Operations: {operations}."
-    assert 20 * changes.missed <= max(changes.harmful, CASES), report
-    assert 20 * changes.false_alarms <= max(changes.healthy, CASES), report
+    assert 20 * changes.missed <= changes.harmful, report
+    assert 20 * changes.false_alarms <= changes.healthy, report
     assert 20 * changes.harmful_advice <= max(changes.advised, CASES), report
     assert 20 * changes.lingering <= max(changes.advised, CASES), report
     assert 20 * operations.false_alarms <= max(operations.healthy, CASES), report

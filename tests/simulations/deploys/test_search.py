@@ -93,10 +93,8 @@ def test_dry_runs_predict_what_workers_do(
 
 
 @pytest.mark.sqlite
-def test_at_most_one_deploy_in_ten_is_undecided(
-    verdict_of: Callable[[int], Verdict], count: Count, pytestconfig: pytest.Config
-) -> None:
-    if len(chosen := seeds(None)) < len(QUICK_SEEDS) or pytestconfig.getoption("--one-in") > 1:
+def test_at_most_one_deploy_in_ten_is_undecided(verdict_of: Callable[[int], Verdict], count: Count) -> None:
+    if len(chosen := seeds(None)) < len(QUICK_SEEDS):
         pytest.skip("too few seeds were chosen")
     if SOAK:
         pytest.skip("the few new seeds of one round could exceed this share by chance")
