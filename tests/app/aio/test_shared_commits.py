@@ -33,11 +33,12 @@ def app(engine, path, monkeypatch):
 
 
 def note_batches(monkeypatch, engine):
-    """The numbers of writes that the event loop has handed over at once."""
+    """The numbers of step results that the event loop has handed over at once."""
     batches, try_writes = [], engine.database.try_writes
 
     def noted(requests, meanwhile):
-        batches.append(len(requests))
+        if results := sum(each.operation is checkpoints.keep_all for each in requests):
+            batches.append(results)
         try_writes(requests, meanwhile)
 
     monkeypatch.setattr(engine.database, "try_writes", noted)
@@ -58,8 +59,9 @@ def test_steps_that_end_together_share_one_commit(app, engine, monkeypatch):
     handles = [job.spawn(number) for number in range(20)]
     with app.workers(2):
         assert [each.result(timeout=60) for each in handles] == list(range(20))
-    # The last one to arrive does not wait, so it may be a turn of the loop ahead.
-    assert max(batches) >= 19
+    # The last one to arrive does not wait, so it may be a turn of the loop ahead. And a batch begins
+    # whenever that of the last claims has ended, which may be while the others wake up.
+    assert sum(batches) == 20 and len(batches) <= 3
 
 
 @pytest.mark.parametrize("second_is_sent", [True, False])
