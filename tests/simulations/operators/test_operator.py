@@ -52,6 +52,15 @@ def test_a_replaced_child_that_was_still_being_cancelled_is_not_requeued_without
     assert judge(operate(825231716)) == []
 
 
+@pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="a run records the calls that it replayed after its last failure, but not after the others",
+)
+def test_a_result_for_one_of_several_failed_branches_warns_of_no_step_that_ran_before_its_failure():
+    assert judge(operate(453876559)) == []
+
+
 @cache
 def sample(seed: int) -> list[Entry]:
     return operate(seed)
