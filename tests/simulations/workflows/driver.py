@@ -18,7 +18,7 @@ from random import Random
 from typing import Any, Final
 
 from dura import ActionRefused, Item, TaskNotFound
-from dura.base.reserved_names import MESSAGE_EVENT
+from dura.base.reserved_names import MESSAGE_EVENT, UNDO_QUESTION
 from simulations.workflows.interpreter import Interpreter
 from simulations.workflows.ledger import Entry, Ledger
 from simulations.workflows.worker import ENDINGS
@@ -215,8 +215,10 @@ class Batch:
         self._emit(list(filter(self._is_due, events)))
         for question in self._app.engine.open_questions():
             if self._is_due(question.question):
+                # A timeout that the program does not catch is an accident, so dura asks before it undoes the task.
+                answer = "fail" if question.step == UNDO_QUESTION else question.question
                 with suppress(ActionRefused, TaskNotFound):  # Too late.
-                    self._app.answer(question.task_id, question.question, question=question)
+                    self._app.answer(question.task_id, answer, question=question)
 
     def _is_due(self, name: str) -> bool:
         """Whether an event, answer or message should come. Its delay begins with the first call."""

@@ -52,7 +52,7 @@ _STAYING_PARENTS: Final = f"""
     SELECT 1 FROM waits JOIN runs USING (run_id) WHERE state = 'running' AND kind IN {sql_list(FOR_TASKS)}
 """
 
-_ID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f-]{27}")
+_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
 def programs_from(seed: int) -> Iterator[tuple[str, str]]:

@@ -121,6 +121,16 @@ class _Task:
         free = sum(end in ("RetryAfter", "CancelledError", None) for end in ends)
         if calls[0].kind == "hang":
             free += len(self.timeouts())
+        # A timeout cannot interrupt a function on a thread. The error of such a cancelled call uses up no attempt.
+        own = (
+            each
+            for each in self.of("call", "raise", "saw", "exit")
+            if each.name == name or each.kind == "exit"
+        )
+        free += sum(
+            end.value in ("Flaky", "Busy") and then.run == end.run and then in self.timeouts()
+            for end, then in pairwise(own)
+        )
         if len(calls) > attempts + kills + free:
             yield f"attempts: {name} has {attempts}, and was called {len(calls)} times with {kills} kills"
         failed = any(f"StepFailed: {name}: Flaky" in str(entry.value) for entry in self.of("saw", "exit"))
