@@ -61,7 +61,8 @@ def test_steps_that_end_together_share_one_commit(app, engine, monkeypatch):
         assert [each.result(timeout=60) for each in handles] == list(range(20))
     # The last one to arrive does not wait, so it may be a turn of the loop ahead. And a batch begins
     # whenever that of the last claims has ended, which may be while the others wake up.
-    assert sum(batches) == 20 and len(batches) <= 3
+    assert sum(batches) == 20
+    assert len(batches) <= 3
 
 
 @pytest.mark.parametrize("second_is_sent", [True, False])
